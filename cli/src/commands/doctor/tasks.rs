@@ -6,7 +6,7 @@ use qute_client::raw::tasks::Task;
 use qute_operations::tasks::{Kind, State, Status, Survey};
 
 use super::report::{Check, NAMED_MAX, listed, ok, warn};
-use crate::commands::task::report::{ago, loss, topic_failure, unnamed_failures};
+use crate::commands::task::report::{ago, last_success, loss, topic_failure, unnamed_failures};
 use crate::text::counted;
 use crate::text::duration::rounded;
 use crate::text::shell::quoted;
@@ -107,10 +107,7 @@ fn silent_agents(survey: &Survey, has_agents: Option<bool>) -> Option<Check> {
 /// `None` if only single topics fail.
 fn rounds(status: &Status) -> Option<Check> {
     let (task, id) = (&status.task, status.task.id());
-    let mut parts = vec![format!(
-        "last success: {}",
-        ago(status, task.last_success_ms)
-    )];
+    let mut parts = vec![format!("last success: {}", last_success(status))];
     parts.extend(loss(status));
     let trouble = match status.state() {
         State::Ok | State::Working => return Some(ok("task", &id, parts.join("; "))),

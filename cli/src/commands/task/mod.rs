@@ -46,6 +46,11 @@ pub(crate) async fn run(command: &TaskCommand, global: &Global) -> Result<Exit, 
         TaskCommand::List => {
             let tasks = Vec::from_iter(survey.tasks.iter().map(Described::from));
             let exit = output::print(&tasks, global.output)?;
+            if global.output == Output::Table {
+                for warning in survey.tasks.iter().filter_map(report::warning) {
+                    say(format_args!("warning: {warning}"));
+                }
+            }
             survey.error.map_or(Ok(exit), |error| Err(error.into()))
         }
         TaskCommand::Describe(task) => {

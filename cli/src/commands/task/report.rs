@@ -23,7 +23,7 @@ pub(crate) struct Described<'a> {
     now_ms: u64,
     last_report_ms: u64,
     last_success_ms: Option<u64>,
-    last_error: Option<&'a str>,
+    last_error: Option<String>,
     last_error_ms: Option<u64>,
     behind_ms: u64,
     pending_records: Option<u64>,
@@ -55,6 +55,7 @@ impl<'a> From<&'a Status> for Described<'a> {
             behind_ms: it.complete_ms.map(|ms| millis(task.age(ms))),
             pending_records: status.backlog(&it.topic).map(|it| it.records),
         });
+        let (last_error, last_error_ms) = last_error(status);
         Self {
             id: task.id(),
             kind: task.kind.name(),
@@ -66,9 +67,9 @@ impl<'a> From<&'a Status> for Described<'a> {
             interval_ms: millis(task.interval),
             now_ms: task.now_ms,
             last_report_ms: task.last_report_ms,
-            last_success_ms: task.last_success_ms,
-            last_error: task.last_error.as_deref(),
-            last_error_ms: task.last_error_ms,
+            last_success_ms: status.last_success_ms(),
+            last_error,
+            last_error_ms,
             behind_ms: millis(task.behind),
             pending_records: pending.map(|it| it.records()),
             count_complete: pending.is_none_or(|it| it.is_complete),
@@ -85,6 +86,46 @@ pub(crate) fn ago(status: &Status, time_ms: Option<u64>) -> String {
         Some(ms) => format!("{} ago", rounded(status.task.age(ms))),
         None => "never".to_owned(),
     }
+}
+
+/// As [`ago`], for the last success in all topics.
+pub(crate) fn last_success(status: &Status) -> String {
+    match status.last_success_ms() {
+        None if status.task.last_success_ms.is_some() => "unknown".to_owned(),
+        time_ms => ago(status, time_ms),
+    }
+}
+
+/// The last error and its time. The task's own error is only that of a round which has failed as a whole.
+fn last_error(status: &Status) -> (Option<String>, Option<u64>) {
+    let task = &status.task;
+    if task.is_failing || task.failures_total == 0 {
+        return (task.last_error.clone(), task.last_error_ms);
+    }
+    let topics = counted(task.failures_total, "topic");
+    let error = match task.failures.first() {
+        None => format!("it fails for {topics}"),
+        Some(TopicFailure { topic, error, .. }) => {
+            let named = match error.contains(&format!("topic {topic}")) {
+                true => error.clone(),
+                false => format!("topic {topic}: {error}"),
+            };
+            match task.failures_total {
+                1 => named,
+                _ => format!("it fails for {topics}, such as {named}"),
+            }
+        }
+    };
+    let round_ms = task.last_success_ms.unwrap_or(task.last_report_ms);
+    (Some(error), Some(round_ms))
+}
+
+/// Why the task's last round has failed, which the list has no column for.
+pub(super) fn warning(status: &Status) -> Option<String> {
+    let task = &status.task;
+    let has_failed = task.is_failing || task.failures_total > 0;
+    let error = last_error(status).0.filter(|_| has_failed)?;
+    Some(format!("{}: {error}", task.id()))
 }
 
 pub(super) fn at_least(is_complete: bool, count: String) -> String {
@@ -172,7 +213,7 @@ impl Report for Vec<Described<'_>> {
                 it.id.clone(),
                 it.state.to_owned(),
                 rounded(it.status.task.interval),
-                ago(it.status, it.last_success_ms),
+                last_success(it.status),
                 behind(it.status).map_or_else(|| "unknown".to_owned(), rounded),
                 shown(
                     it.pending_records
@@ -205,6 +246,7 @@ impl Report for Described<'_> {
         let status = self.status;
         let error = self
             .last_error
+            .as_ref()
             .map(|it| format!("{}: {it}", ago(status, self.last_error_ms)));
         let mut rows = vec![
             ("task", self.id.clone()),
@@ -214,7 +256,7 @@ impl Report for Described<'_> {
             ("runner", self.runner.to_owned()),
             ("every", rounded(status.task.interval)),
             ("last report", ago(status, status.last_report_ms())),
-            ("last success", ago(status, self.last_success_ms)),
+            ("last success", last_success(status)),
             ("last error", shown(error)),
         ];
         rows.extend(loss(status).map(|it| ("at risk", it)));
@@ -273,5 +315,78 @@ impl Report for Forgotten {
             rows.extend(names.iter().map(|it| vec![action.to_owned(), it.clone()]));
         }
         rows
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use qute_operations::tasks::Task;
+
+    use super::*;
+
+    /// Its last round has ended a second ago, and has left these topics behind, each complete up to the given time.
+    fn archive(failing: &[(&str, Option<u64>)]) -> Status {
+        let failures = failing.iter().map(|&(topic, complete_ms)| TopicFailure {
+            topic: topic.to_owned(),
+            error: "no space".to_owned(),
+            since_ms: 30_000,
+            complete_ms,
+        });
+        let task = Task {
+            name: "a".to_owned(),
+            now_ms: 60_000,
+            last_report_ms: 59_000,
+            last_success_ms: Some(59_000),
+            failures: failures.collect(),
+            failures_total: u32::try_from(failing.len()).unwrap(),
+            ..Task::default()
+        };
+        Status {
+            task,
+            pending: None,
+        }
+    }
+
+    fn row(status: &Status, name: &str) -> String {
+        let rows = Described::from(status).rows();
+        rows.into_iter().find(|it| it[0] == name).unwrap().remove(1)
+    }
+
+    #[test]
+    fn last_success_is_that_of_the_topic_furthest_behind() {
+        let mut hidden = archive(&[]);
+        hidden.task.failures_total = 1;
+        for (status, expected) in [
+            (archive(&[]), "1s ago"),
+            (
+                archive(&[("t", Some(25_000)), ("u", Some(20_000))]),
+                "40s ago",
+            ),
+            (archive(&[("t", Some(25_000)), ("u", None)]), "unknown"),
+            (hidden, "unknown"),
+        ] {
+            assert_eq!(row(&status, "last success"), expected);
+            assert_eq!(vec![Described::from(&status)].rows()[0][3], expected);
+        }
+    }
+
+    #[test]
+    fn error_of_a_topic_is_the_last_error_until_a_whole_round_fails() {
+        let mut status = archive(&[("t", None)]);
+        status.task.last_error = Some("no bucket".to_owned());
+        status.task.last_error_ms = Some(0);
+        assert_eq!(row(&status, "last error"), "1s ago: topic t: no space");
+        status.task.is_failing = true;
+        assert_eq!(row(&status, "last error"), "1m 0s ago: no bucket");
+    }
+
+    #[test]
+    fn list_warns_only_of_errors_that_last() {
+        let expected = "archive/a: it fails for 2 topics, such as topic t: no space";
+        let failing = archive(&[("t", None), ("u", None)]);
+        assert_eq!(warning(&failing).as_deref(), Some(expected));
+        let mut recovered = archive(&[]);
+        recovered.task.last_error = Some("no bucket".to_owned());
+        assert_eq!(warning(&recovered), None);
     }
 }

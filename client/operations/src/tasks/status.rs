@@ -98,6 +98,19 @@ impl Status {
         (!self.task.runner.ends_with(RESTORED)).then_some(self.task.last_report_ms)
     }
 
+    /// When it has last succeeded for all of its topics. `None` if it never has, or if that is not known of a failing topic.
+    ///
+    /// The task's own time says less: a round that leaves topics behind counts as a success, even if they are all that it has.
+    #[must_use]
+    pub fn last_success_ms(&self) -> Option<u64> {
+        let task = &self.task;
+        if task.failures_total == 0 {
+            return task.last_success_ms;
+        }
+        let of_topics = task.failures.iter().map(|it| it.complete_ms).min();
+        of_topics.flatten().min(task.last_success_ms)
+    }
+
     /// Whether its last runner was an agent.
     #[must_use]
     pub fn is_of_agent(&self) -> bool {
