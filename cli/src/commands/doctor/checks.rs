@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use indicatif::BinaryBytes;
-use qute_client::{BrokerStatus, StorageSpace, UnreadyBroker};
+use qute_client::{BrokerStatus, UnreadyBroker};
 
 use super::access::{certificate, hidden_topics};
 use super::gather::Findings;
 use super::reach::{bootstrap, one_broker};
 use super::report::{Check, fail, label, named, ok, warn};
-use super::{cluster, holds, partitions, queues, restores, tables, tasks};
+use super::{cluster, disks, holds, partitions, queues, restores, tables, tasks};
 use crate::target::Target;
 use crate::text::counted;
 
@@ -17,11 +16,6 @@ use crate::text::counted;
 const CLOCK_SKEW_MAX_MS: u64 = 5000;
 /// Clocks that are kept are never so far apart.
 const CLOCK_SKEW_DOUBTFUL_MS: u64 = 1000;
-/// Of a disk, this part left is little.
-const DISK_LITTLE: u64 = 10;
-/// With less than this above the reserve, a broker counts its disk as full. It refuses each batch that does not fit, so the
-/// free space seldom falls to the reserve itself.
-const DISK_ROOM_MIN_BYTES: u64 = 8 << 20;
 
 /// Every check, in the order in which they are read.
 pub(super) fn all(findings: &Findings, target: &Target) -> Vec<Check> {
@@ -39,7 +33,7 @@ pub(super) fn all(findings: &Findings, target: &Target) -> Vec<Check> {
     checks.extend(versions(&answered));
     checks.extend(clocks(&answered));
     for status in &answered {
-        checks.extend(disk(status));
+        checks.extend(disks::check(status, &findings.sizes));
         checks.extend(replicas(status));
         checks.extend(certificate(findings, status));
     }
@@ -207,36 +201,6 @@ fn judged(
         CLOCK_SKEW_DOUBTFUL_MS.. => warn(check, subject, message, advice),
         _ => ok(check, subject, message),
     }
-}
-
-fn disk(status: &BrokerStatus) -> Option<Check> {
-    let name = named(status);
-    let space = status.storage?;
-    let StorageSpace {
-        total_bytes,
-        available_bytes,
-        reserve_bytes,
-    } = space;
-    let told = format!(
-        "{} free of {}, {} in reserve",
-        BinaryBytes(available_bytes),
-        BinaryBytes(total_bytes),
-        BinaryBytes(reserve_bytes)
-    );
-    let advice = "give the disk more space, or delete unused topics";
-    let room_bytes = available_bytes.saturating_sub(reserve_bytes);
-    Some(if room_bytes < DISK_ROOM_MIN_BYTES {
-        fail(
-            "disk",
-            &name,
-            format!("full, records that do not fit above the reserve are refused: {told}"),
-            advice,
-        )
-    } else if room_bytes < reserve_bytes || available_bytes < total_bytes / DISK_LITTLE {
-        warn("disk", &name, format!("little space left: {told}"), advice)
-    } else {
-        ok("disk", &name, told)
-    })
 }
 
 fn replicas(status: &BrokerStatus) -> Option<Check> {

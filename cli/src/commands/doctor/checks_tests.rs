@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use qute_client::{
     BrokerDescription, BrokerId, BrokerState, ClockReading, ClusterInfo, Error, KeyRanges,
-    PartitionDescription, ReplicaCounts, ReplicaDescription, ReplicaRole, TopicDescription,
-    TopicId,
+    PartitionDescription, ReplicaCounts, ReplicaDescription, ReplicaRole, StorageSpace,
+    TopicDescription, TopicId,
 };
 
+use super::super::disks::PartitionSize;
 use super::super::gather::{Answer, WorkFindings};
 use super::super::reach::is_loopback;
 use super::super::report::{Status, listed};
@@ -143,6 +144,7 @@ fn healthy() -> Findings {
         unready: vec![],
         certificates: vec![],
         work: WorkFindings::default(),
+        sizes: vec![],
         topics: Some(Ok(vec![topic(&[1, 2], Some(1))])),
     }
 }
@@ -207,6 +209,7 @@ async fn nobody_there_fails_with_what_to_do_and_nothing_else_is_said() {
         unready: vec![],
         certificates: vec![],
         work: WorkFindings::default(),
+        sizes: vec![],
         topics: None,
     };
     assert_eq!(
@@ -441,6 +444,35 @@ fn disk_warns_early_and_fails_once_its_broker_counts_it_as_full() {
     assert_eq!(judged((1 << 30) + (8 << 20) - 1), Some(Status::Fail));
     assert_eq!(judged(1 << 30), Some(Status::Fail));
     assert_eq!(judged(0), Some(Status::Fail));
+}
+
+#[test]
+fn short_disk_names_its_largest_topics_or_where_to_find_them() {
+    let mut short = status(1);
+    short.storage.as_mut().unwrap().available_bytes = 9 << 30;
+    let size = |topic: &str, broker, bytes| PartitionSize {
+        topic: topic.to_owned(),
+        brokers: vec![BrokerId(broker), BrokerId(3)],
+        bytes,
+    };
+    let mut sizes = vec![
+        size("a", 1, Some(100)),
+        size("b", 1, Some(300)),
+        size("b", 1, Some(300)),
+        size("c", 1, Some(500)),
+        size("c", 2, Some(900)),
+        size("d", 1, Some(200)),
+    ];
+    let message = disks::check(&short, &sizes).unwrap().message;
+    assert!(
+        message.ends_with("topics: b 600 B, c 500 B, d 200 B"),
+        "{message}"
+    );
+    sizes.push(size("e", 1, None));
+    let message = disks::check(&short, &sizes).unwrap().message;
+    assert!(message.ends_with("could be measured)"), "{message}");
+    let advice = disks::check(&short, &[]).unwrap().advice.unwrap();
+    assert!(advice.contains("qute_partition_size_bytes"), "{advice}");
 }
 
 #[test]

@@ -14,6 +14,7 @@ use qute_operations::tasks::{self, Survey};
 use qute_proto::topic::is_compacted;
 use tokio::time::timeout;
 
+use super::disks::{self, PartitionSize};
 use crate::args::REDRIVE_GROUP;
 use crate::commands::queue::dead_letters;
 use crate::commands::queue::retention::{self, Hold};
@@ -49,6 +50,8 @@ pub(super) struct Findings {
     pub topics: Option<Result<Vec<TopicDescription>, Error>>,
     /// Empty without the topics.
     pub work: WorkFindings,
+    /// Empty unless a disk is short of space.
+    pub sizes: Vec<PartitionSize>,
 }
 
 /// What was found about groups. What the caller may not see is left out.
@@ -79,6 +82,7 @@ pub(super) async fn gather(client: &Client, bootstrap: &[String]) -> Findings {
         certificates: Vec::new(),
         topics: None,
         work: WorkFindings::default(),
+        sizes: Vec::new(),
     };
     let Some(view) = findings.view() else {
         return findings;
@@ -116,7 +120,11 @@ pub(super) async fn gather(client: &Client, bootstrap: &[String]) -> Findings {
                 Ok(listed) => listed.map_err(|error| error.to_string()),
                 Err(_) => Err(NO_ANSWER.to_owned()),
             };
-            findings.work = gather_work(client, topics, groups).await;
+            let short = findings.short_of_space();
+            (findings.work, findings.sizes) = tokio::join!(
+                gather_work(client, topics, groups),
+                sizes(client, topics, &short)
+            );
         }
         findings.topics = Some(topics);
     }
@@ -222,6 +230,43 @@ async fn copying(client: &Client, topics: &[TopicDescription]) -> Vec<String> {
     names
 }
 
+/// Measures the partitions that have a replica on one of these brokers.
+async fn sizes(
+    client: &Client,
+    topics: &[TopicDescription],
+    short: &[BrokerId],
+) -> Vec<PartitionSize> {
+    let (mut sizes, mut places, mut queries) = (Vec::new(), Vec::new(), Vec::new());
+    for topic in topics
+        .iter()
+        .filter(|it| !qute_proto::topic::is_reserved(&it.name))
+    {
+        for partition in &topic.partitions {
+            let brokers = Vec::from_iter(partition.replicas.iter().map(|it| it.broker));
+            if !brokers.iter().any(|it| short.contains(it)) {
+                continue;
+            }
+            // The call would wait for a missing leader, and lose the other answers to the timeout.
+            if partition.leader.is_some() {
+                places.push(sizes.len());
+                queries.push((topic.name.as_str(), partition.partition));
+            }
+            sizes.push(PartitionSize {
+                topic: topic.name.clone(),
+                brokers,
+                bytes: None,
+            });
+        }
+    }
+    if !queries.is_empty() {
+        let answers = timeout(GROUPS_TIMEOUT, client.partition_sizes(&queries)).await;
+        for (place, answer) in places.into_iter().zip(answers.unwrap_or_default()) {
+            sizes[place].bytes = answer.ok().flatten();
+        }
+    }
+    sizes
+}
+
 async fn ask_all(client: &Client, addresses: impl IntoIterator<Item = String>) -> Vec<Answer> {
     let ask = |address: String| async move {
         let outcome = client.broker_status(&address).await;
@@ -268,6 +313,12 @@ impl Findings {
         brokers.sort_by_key(|status| status.id);
         brokers.dedup_by_key(|status| status.id);
         brokers
+    }
+
+    fn short_of_space(&self) -> Vec<BrokerId> {
+        let statuses = self.statuses();
+        let short = statuses.filter(|it| it.storage.is_some_and(disks::is_short));
+        short.map(|it| it.id).collect()
     }
 
     /// The leader of `__cluster`, which counts only if it says so itself.

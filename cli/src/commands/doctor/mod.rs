@@ -6,6 +6,7 @@
 //! | `checks` | what follows from the answers: pure |
 //! | `reach` | of these, who can be reached |
 //! | `cluster` | of these, whether the cluster is formed and has a controller |
+//! | `disks` | of these, disks that are short of space, and their largest topics |
 //! | `partitions` | of these, partitions that lack a leader or replicas |
 //! | `queues` | of these, queues, their retention and dead letters |
 //! | `tasks` | of these, archives, mirrors and compactions that are late or fail |
@@ -19,6 +20,7 @@
 mod access;
 mod checks;
 mod cluster;
+mod disks;
 mod gather;
 mod holds;
 mod partitions;
