@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
+use indicatif::BinaryBytes;
 use qute_client::{Client, Error, OffsetBounds, OffsetSpec};
 use serde::Serialize;
 
@@ -18,6 +19,8 @@ use crate::text::position::StartPosition;
 
 /// A trim is the way out of a full disk, so it does not wait longer for coordinators.
 const QUEUES_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same for the sizes, without which a dry run is still of use.
+const SIZES_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The queues of a topic, each with its lowest unfinished offset by partition.
 type Queues = Vec<(String, BTreeMap<u32, u64>)>;
@@ -84,7 +87,11 @@ pub(crate) async fn run(
     let is_beyond = |it: &Trimmed| it.log_start_offset > it.high_watermark;
     let (beyond, trimmed): (Vec<_>, Vec<_>) = trimmed.into_iter().partition(is_beyond);
     output::print(&trimmed, global.output)?;
-    report(&trimmed, dry_run);
+    let bytes = match dry_run {
+        true => deleted_bytes(&client, name, &trimmed).await,
+        false => None,
+    };
+    report(&trimmed, dry_run, bytes);
     match queues {
         Ok(Ok(queues)) => warn_of_jobs(&trimmed, &queues),
         _ => say(
@@ -116,7 +123,29 @@ pub(crate) async fn run(
     }
 }
 
-fn report(trimmed: &[Trimmed], dry_run: bool) {
+/// An estimate for one replica of each partition. `None` if no record is deleted, or if a leader has not told its size.
+async fn deleted_bytes(client: &Client, topic: &str, trimmed: &[Trimmed]) -> Option<u64> {
+    let shortened = Vec::from_iter(trimmed.iter().filter(|it| it.deleted > 0));
+    if shortened.is_empty() {
+        return None;
+    }
+    let partitions = Vec::from_iter(shortened.iter().map(|it| (topic, it.partition)));
+    let sizes = tokio::time::timeout(SIZES_TIMEOUT, client.partition_sizes(&partitions)).await;
+    let sized = shortened.into_iter().zip(sizes.ok()?);
+    sized.map(|(it, size)| deleted_share(it, size.ok()??)).sum()
+}
+
+/// Brokers tell only the size of a whole partition, so this takes its records to be equally large.
+fn deleted_share(trimmed: &Trimmed, size_bytes: u64) -> Option<u64> {
+    let kept = trimmed
+        .high_watermark
+        .checked_sub(trimmed.log_start_offset)?;
+    let deleted = u128::from(trimmed.deleted);
+    let share = (u128::from(size_bytes) * deleted).checked_div(deleted + u128::from(kept))?;
+    u64::try_from(share).ok()
+}
+
+fn report(trimmed: &[Trimmed], dry_run: bool, bytes: Option<u64>) {
     let deleted = counted(trimmed.iter().map(|it| it.deleted).sum::<u64>(), "record");
     if dry_run {
         say(format_args!(
@@ -124,6 +153,12 @@ fn report(trimmed: &[Trimmed], dry_run: bool) {
         ));
     } else {
         say(format_args!("deleted {deleted}"));
+    }
+    if let Some(bytes) = bytes {
+        say(format_args!(
+            "note: that is about {} before replication, estimated from the average size of a record",
+            BinaryBytes(bytes)
+        ));
     }
     if trimmed
         .iter()
@@ -217,4 +252,25 @@ async fn trim(
         high_watermark: left.high_watermark,
         deleted: left.log_start_offset.saturating_sub(start),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deleted_records_get_their_share_of_the_size() {
+        let share = |deleted, kept: u64, size_bytes| {
+            let trimmed = Trimmed {
+                partition: 0,
+                log_start_offset: 1 << 50,
+                high_watermark: (1 << 50) + kept,
+                deleted,
+            };
+            deleted_share(&trimmed, size_bytes)
+        };
+        assert_eq!(share(1, 3, 1000), Some(250));
+        assert_eq!(share(7, 0, 1000), Some(1000));
+        assert_eq!(share(1 << 40, 1 << 40, 1 << 44), Some(1 << 43));
+    }
 }
