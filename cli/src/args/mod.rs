@@ -7,6 +7,7 @@
 //! | `tree.rs` | every command and flag; new ones go here |
 //! | `extended.rs` | how a released type gets further flags |
 //! | `dry_run.rs` | the flag `--dry-run` |
+//! | `yes.rs` | the flag `--yes`, where it is accepted and not needed |
 //! | `help/` | the headings and the examples of `--help` |
 //! | `released.rs` | [`Cli`] and [`Command`], which hold a part of the tree |
 
@@ -39,6 +40,7 @@ mod top;
 mod topic;
 pub(crate) mod tree;
 mod work;
+mod yes;
 
 use std::time::Duration;
 

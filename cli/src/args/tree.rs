@@ -17,7 +17,7 @@ use super::{
     Failover, Global, GrantAgent, GroupCommand, GroupOptions, Kafka, KeyOptions, Man, Mirror,
     MirrorOptions, PartitionCommand, PartitionOf, PrintTable, Produce, QueueCommand, QuotaCommand,
     Recreate, Redrive, RedriveOptions, TaskCommand, Top, TopicCommand, TopicOptions, UserCommand,
-    Work, WorkOptions, help,
+    Work, WorkOptions, help, yes,
 };
 
 /// Where scripts go.
@@ -49,6 +49,7 @@ impl Finish for clap::Command {}
                   For client certificates, see `qute cert --help`.\n\
                   Exit codes: 0 done, 1 error, 2 usage, 3 timeout, 4 partly delivered.",
     finish_with = dry_run::add_flags,
+    finish_with = yes::add_flags,
     finish_with = help::add
 )]
 #[group(id = "Cli")]
