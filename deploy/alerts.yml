@@ -17,7 +17,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} partitions of {{ $labels.topic }} take no records."
+          summary: "Partitions of {{ $labels.topic }} that take no records: {{ $value }}."
           runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutepartitionsleaderless'
       - alert: QuteDiskFull
         expr: qute_storage_available_bytes <= qute_storage_reserve_bytes or sum without (condition) (qute_replicas_impaired{condition="full"}) > 0
@@ -45,7 +45,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} partitions of {{ $labels.topic }} have a replica that is not in sync."
+          summary: "Partitions of {{ $labels.topic }} with a replica that is not in sync: {{ $value }}."
           runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutepartitionsunderreplicated'
       - alert: QuteBrokerNotReady
         expr: qute_ready == 0
@@ -59,7 +59,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value }} replicas that are {{ $labels.condition }}."
+          summary: "Replicas on {{ $labels.instance }} that are {{ $labels.condition }}: {{ $value }}."
           runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutereplicasimpaired'
       - alert: QuteStorageErrors
         expr: increase(qute_storage_read_errors_total[15m]) + increase(qute_storage_failed_replicas_total[15m]) > 0
@@ -80,7 +80,7 @@ groups:
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} partitions are being moved, and nothing is copied."
+          summary: "Partitions that are being moved while nothing is copied: {{ $value }}."
           runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutemovesstuck'
       - alert: QuteServerErrors
         expr: sum by (cluster, instance, call) (rate(qute_call_errors_total{cause="server"}[5m])) > 0.1
@@ -101,7 +101,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "Group {{ $labels.group }} has no members and {{ $value }} records to read."
+          summary: "Group {{ $labels.group }} has no members. Records to read: {{ $value }}."
           runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutegroupstopped'
       - alert: QuteGroupLagging
         expr: max by (cluster, group, topic) (qute_consumer_group_lag_seconds{group!~"qute-(redrive|compact|archive.*)"}) > 300 unless on (cluster, group) qute_task_interval_seconds{kind="archive"}
@@ -150,7 +150,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Queue {{ $labels.group }} has {{ $value }} parked jobs."
+          summary: "Parked jobs in queue {{ $labels.group }}: {{ $value }}."
           runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutequeuejobsparked'
       - alert: QuteQueueRetentionRisk
         expr: max by (cluster, group, topic, setting) (qute_queue_retention_risk) == 1
@@ -164,7 +164,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} dead letters wait in {{ $labels.topic }}."
+          summary: "Dead letters that wait in {{ $labels.topic }}: {{ $value }}."
           runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#qutedeadletterswaiting'
       - alert: QuteRetentionHeld
         # With a short retention, records expire between the rounds of a task.
@@ -175,7 +175,7 @@ groups:
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "Group {{ $labels.group }} keeps {{ $value }} expired records of {{ $labels.topic }} on the disks."
+          summary: "Expired records of {{ $labels.topic }} that group {{ $labels.group }} keeps on the disks: {{ $value }}."
           runbook_url: '{{ or $externalLabels.qute_docs "docs" }}/MONITORING.md#quteretentionheld'
       - alert: QuteRetentionGroupMissing
         expr: max by (cluster, group, topic) (qute_retention_group_missing) == 1

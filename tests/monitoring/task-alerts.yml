@@ -76,5 +76,5 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, group: g }
             exp_annotations:
-              summary: Group g has no members and 7 records to read.
+              summary: "Group g has no members. Records to read: 7."
               runbook_url: docs/MONITORING.md#qutegroupstopped
