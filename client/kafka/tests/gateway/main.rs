@@ -12,6 +12,7 @@ mod groups;
 mod harness;
 mod metadata;
 mod outages;
+mod partitioner;
 mod policies;
 mod produce;
 mod shares;
