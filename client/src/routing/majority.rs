@@ -30,14 +30,17 @@ impl View {
             .filter(|it| it.state == BrokerState::Dead)
             .map(|it| &*it.name)
             .collect();
-        (!dead.is_empty() && dead.len() * 2 >= voters.len()).then(|| {
-            format!(
-                "; no majority of its {} brokers is alive, dead: {}",
-                voters.len(),
-                dead.join(", ")
-            )
-        })
+        describe_loss(voters.len(), &dead)
     }
+}
+
+/// `None` while a majority is alive.
+fn describe_loss(voters: usize, dead: &[&str]) -> Option<String> {
+    let names = dead.join(", ");
+    (!dead.is_empty() && dead.len() * 2 >= voters).then(|| match voters {
+        1 => format!("; its only broker, {names}, is dead"),
+        _ => format!("; no majority of its {voters} brokers is alive, dead: {names}"),
+    })
 }
 
 /// The warnings of one who waits for a group's coordinator. Each has its own limit, because dead brokers are known only later.
@@ -84,5 +87,17 @@ impl Routing {
                 Err(_) => warnings.warn(self, group),
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn single_broker_is_not_called_a_majority() {
+        let expected = "; its only broker, b2, is dead";
+        assert_eq!(describe_loss(1, &["b2"]).as_deref(), Some(expected));
+        assert_eq!(describe_loss(3, &["b2"]), None);
     }
 }
