@@ -9,59 +9,59 @@ this.wire.send(JSON.stringify({id:l,verb:"cancel"})),d({failure:X})};r.addEventL
 if(t.id===0&&this.calls.size===0)return this.close();this.expectMessage(),t.end||this.wire.send(JSON.stringify({id:t.id,verb:"next"})),this.calls.get(t.id)?.(t)}expectMessage(){
 clearTimeout(this.silence),this.silence=setTimeout(()=>this.close(),25e3)}close(){Ce=void 0,clearTimeout(this.silence),this.wire.onmessage=this.wire.onclose=null,
 this.wire.close();for(let t of this.calls.values())t({failure:X,end:!0})}};var Kt=12e4;function _e(e="#/"){let t=/^#token=(\w+)$/.exec(location.hash)?.[1];return t===void 0?!1:(localStorage.setItem("token",t),history.replaceState(null,
-"",e),!0)}async function Qe(e,t,n,r){if(r.aborted)return!1;let s=({data:c,failure:d})=>{d?n.failure(d):c!==void 0&&n.data(c)},i=await xe(),l=i instanceof Z?await i.
-call("watch",{view:e,...t},r,s):{failure:i};return r.aborted||s(l),l.failure!==X}async function ze(e,t){let n=f=>({failure:{...f,hint:"Nothing was changed."}}),
+"",e),!0)}async function ze(e,t,n,r){if(r.aborted)return!1;let s=({data:c,failure:d})=>{d?n.failure(d):c!==void 0&&n.data(c)},i=await xe(),l=i instanceof Z?await i.
+call("watch",{view:e,...t},r,s):{failure:i};return r.aborted||s(l),l.failure!==X}async function qe(e,t){let n=f=>({failure:{...f,hint:"Nothing was changed."}}),
 [r,s]=[AbortSignal.timeout(1e4),Date.now()+1e4],i=await xe();if(!(i instanceof Z))return n(i);if((await i.call("ping",{},r)).failure||Date.now()>s)return n(X);let l={
 change:e,...t},{data:c,failure:d}=await i.call("change",l,AbortSignal.timeout(Kt));return d===X?{failure:{...d,hint:"The change may have been made, or still go \
-on."}}:d?{failure:d}:{done:c}}var W=[],Re=new Map;function qe(e){let t=new Map,n=(r,s)=>{let i=Re.get(r)??W.map(()=>null);i.push(s)>90&&i.shift(),t.set(r,i)};n("in cluster",e.in_per_s),n("ou\
+on."}}:d?{failure:d}:{done:c}}var W=[],Re=new Map;function Ye(e){let t=new Map,n=(r,s)=>{let i=Re.get(r)??W.map(()=>null);i.push(s)>90&&i.shift(),t.set(r,i)};n("in cluster",e.in_per_s),n("ou\
 t cluster",e.out_per_s);for(let r of e.topics)n(`in topic ${r.name}`,r.in_per_s),n(`out topic ${r.name}`,r.out_per_s);for(let r of e.groups)n(`lag group ${r.name}`,
 r.lag);W.push(Date.now()/1e3)>90&&W.shift(),Re=t}function j(e){return Re.get(e)??W.map(()=>null)}function $e(e){let[t,n]=[j(`lag group ${e}`),W.at(-1)??0],r=W.flatMap(
 (l,c)=>{let d=t[c];return d!=null&&n-l<=30?[{at:l,lag:d}]:[]}),s=r.at(-1);if(s?.lag===0)return 0;if(!s||r.length<2)return null;let i=r.reduce((l,c)=>c.lag>l.lag?
-c:l);return i.lag>s.lag?1e3*s.lag*(s.at-i.at)/(i.lag-s.lag):1/0}var oe,Ye=[];function Pe(e){try{return e()}catch(t){reportError(t)}}var me=class{constructor(t){this.onChange=t}onChange;cells=[];cleanups=new Map;hasChanged=!1;run(t){
-this.hasChanged=!1,oe={state:this,hooksCalled:0};let n=Pe(t);return oe=void 0,n}dispose(){this.onChange=void 0;for(let t of this.cleanups.values())t&&Pe(t)}};function Ze(){
-Ye.splice(0).forEach(Pe)}function Ee(e){if(!oe)throw new Error("a hook was called outside of a component");return[oe.state.cells[oe.hooksCalled++]??={current:e},
+c:l);return i.lag>s.lag?1e3*s.lag*(s.at-i.at)/(i.lag-s.lag):1/0}var oe,Ze=[];function Pe(e){try{return e()}catch(t){reportError(t)}}var me=class{constructor(t){this.onChange=t}onChange;cells=[];cleanups=new Map;hasChanged=!1;run(t){
+this.hasChanged=!1,oe={state:this,hooksCalled:0};let n=Pe(t);return oe=void 0,n}dispose(){this.onChange=void 0;for(let t of this.cleanups.values())t&&Pe(t)}};function et(){
+Ze.splice(0).forEach(Pe)}function Ee(e){if(!oe)throw new Error("a hook was called outside of a component");return[oe.state.cells[oe.hooksCalled++]??={current:e},
 oe.state]}function G(e){return Ee(e)[0]}function h(e){let[t,n]=Ee(e),r=s=>{let i=t.current;t.current=typeof s=="function"?s(i):s,!Object.is(i,t.current)&&(n.hasChanged=
 !0,n.onChange?.())};return[t.current,r]}function se(e,t){let n=G(null);return n.current?.inputs.every((r,s)=>Object.is(r,t[s]))||(n.current={value:e(),inputs:t}),
-n.current.value}function D(e,t){let[n,{cleanups:r}]=Ee(null),s=()=>{let i=r.get(n);r.delete(n),i?.(),r.set(n,e())};se(()=>Ye.push(s),t)}var Xt="http://www.w3.org/2000/svg",Qt=["input","select","textarea"];function et(e,t){return document.createElementNS(e==="svg"?Xt:t.namespaceURI,e)}function tt(e,t,n){
+n.current.value}function D(e,t){let[n,{cleanups:r}]=Ee(null),s=()=>{let i=r.get(n);r.delete(n),i?.(),r.set(n,e())};se(()=>Ze.push(s),t)}var Xt="http://www.w3.org/2000/svg",Qt=["input","select","textarea"];function tt(e,t){return document.createElementNS(e==="svg"?Xt:t.namespaceURI,e)}function ot(e,t,n){
 for(let r in{...t,...n}){let s=n[r];(r==="value"||r==="checked")&&Qt.includes(e.localName)?Reflect.get(e,r)!==s&&Reflect.set(e,r,s??""):r!=="children"&&s!==t[r]&&
 (r==="ref"?Object.assign(s??{},{current:e}):r.startsWith("on")?Reflect.set(e,r.toLowerCase(),s):zt(e,r.replace("tabIndex","tabindex"),s))}}function zt(e,t,n){let r=t.
-startsWith("aria-")||t==="spellcheck";n==null?e.removeAttribute(t):typeof n=="boolean"&&!r?e.toggleAttribute(t,n):e.setAttribute(t,String(n))}function ot(e,t){for(let n in t)
-n.startsWith("on")&&Reflect.set(e,n.toLowerCase(),null)}function nt(e,t){let n=e.firstChild;for(let r of t)r===n||r.contains(document.activeElement)?n=r.nextSibling:
-e.insertBefore(r,n)}var q=class{constructor(t,n,r){this.type=t;this.props=n;this.key=r}type;props;key},o=(e,t,n)=>new q(e,t,n),a=o,b=({children:e})=>e;var rt="#text";function qt(e){return e instanceof q?e:Array.isArray(e)?new q(b,{children:e}):e==null||typeof e=="boolean"?void 0:new q(rt,{text:String(e)})}var Ve=class e{constructor(t,n){
+startsWith("aria-")||t==="spellcheck";n==null?e.removeAttribute(t):typeof n=="boolean"&&!r?e.toggleAttribute(t,n):e.setAttribute(t,String(n))}function nt(e,t){for(let n in t)
+n.startsWith("on")&&Reflect.set(e,n.toLowerCase(),null)}function rt(e,t){let n=e.firstChild;for(let r of t)r===n||r.contains(document.activeElement)?n=r.nextSibling:
+e.insertBefore(r,n)}var q=class{constructor(t,n,r){this.type=t;this.props=n;this.key=r}type;props;key},o=(e,t,n)=>new q(e,t,n),a=o,b=({children:e})=>e;var st="#text";function qt(e){return e instanceof q?e:Array.isArray(e)?new q(b,{children:e}):e==null||typeof e=="boolean"?void 0:new q(st,{text:String(e)})}var Ve=class e{constructor(t,n){
 this.markParent=t;this.node=n}markParent;node;vnode;state;output;children=new Map;isMarked=!1;mark=()=>{this.isMarked||(this.isMarked=!0,this.markParent())};update(t,n){
 let[r,{type:s,props:i}]=[this.vnode,t];if(!(t===r&&!this.isMarked))if([this.vnode,this.isMarked]=[t,!1],typeof s=="function")this.state??=new me(this.mark),(t!==
-r||this.state.hasChanged)&&(this.output=this.state.run(()=>s(i))),this.updateChildren(this.output,n);else if(s===rt)i.text!==r?.props.text&&((this.node??=new Text).
-nodeValue=i.text);else{let l=this.node??=et(s,n);this.updateChildren(i.children,l),nt(l,this.childNodes()),tt(l,r?.props??{},i)}}updateChildren(t,n){let r=this.
+r||this.state.hasChanged)&&(this.output=this.state.run(()=>s(i))),this.updateChildren(this.output,n);else if(s===st)i.text!==r?.props.text&&((this.node??=new Text).
+nodeValue=i.text);else{let l=this.node??=tt(s,n);this.updateChildren(i.children,l),rt(l,this.childNodes()),ot(l,r?.props??{},i)}}updateChildren(t,n){let r=this.
 children;this.children=new Map,(Array.isArray(t)?t:[t]).forEach((s,i)=>{let l=qt(s);if(!l)return;let c=l.key===void 0||this.children.has(`${l.key}`)?i:`${l.key}`,
 d=r.get(c);d?.vnode?.type===l.type?r.delete(c):d=new e(this.mark),this.children.set(c,d),d.update(l,n)});for(let s of r.values()){s.dispose();for(let i of s.node?
 [s.node]:s.childNodes())i.remove()}}childNodes(){return[...this.children.values()].flatMap(t=>t.node??t.childNodes())}dispose(){this.state?.dispose(),this.node&&
-this.vnode&&ot(this.node,this.vnode.props);for(let t of this.children.values())t.dispose()}};function Oe(e,t){let n=new Ve(()=>queueMicrotask(r),t),r=()=>{n.update(
-new q(t.localName,{children:e}),t),Ze()};r()}var Yt=1e3;function Zt(){let[e,t]=h(!document.hidden);return D(()=>{let n=()=>t(!document.hidden);return document.addEventListener("visibilitychange",n),()=>document.
+this.vnode&&nt(this.node,this.vnode.props);for(let t of this.children.values())t.dispose()}};function Oe(e,t){let n=new Ve(()=>queueMicrotask(r),t),r=()=>{n.update(
+new q(t.localName,{children:e}),t),et()};r()}var Yt=1e3;function Zt(){let[e,t]=h(!document.hidden);return D(()=>{let n=()=>t(!document.hidden);return document.addEventListener("visibilitychange",n),()=>document.
 removeEventListener("visibilitychange",n)},[]),e}function $(e,t,{once:n=!1,each:r}={}){let s=JSON.stringify(t),[i,l]=h({}),[c,d]=h(0),f=Zt()||n,m=G(r);m.current=
 r,D(()=>{if(t===null||!f)return;let p=new AbortController,g=w=>l(T=>({...T.key===s&&T,...w,key:s})),S={data(w){m.current?.(w),l({key:s,data:w})},failure:w=>g({failure:w})};
-return(async()=>{for(;!await Qe(e,t,S,p.signal)&&!n&&!p.signal.aborted;)await new Promise(w=>setTimeout(w,Yt));p.signal.aborted||g({hasEnded:!0})})(),()=>p.abort()},
+return(async()=>{for(;!await ze(e,t,S,p.signal)&&!n&&!p.signal.aborted;)await new Promise(w=>setTimeout(w,Yt));p.signal.aborted||g({hasEnded:!0})})(),()=>p.abort()},
 [e,s,c,f]);let u=()=>{l({}),d(p=>p+1)};return{...i.key===s&&i,retry:u}}function O(e,t){let[n,r]=h({isBusy:!1}),s=G(!1);return{...n,run:l=>{s.current||(s.current=
-!0,r({isBusy:!0}),ze(e,l).then(c=>{s.current=!1,r({isBusy:!1,failure:"failure"in c?c.failure:void 0}),"done"in c&&t(c.done)}))}}}var eo=new Intl.NumberFormat("en",{maximumFractionDigits:0});function v(e){return e==null?"\u2013":eo.format(e||0)}function N(e,t){return`${v(e)} ${t}${e===1?"":
+!0,r({isBusy:!0}),qe(e,l).then(c=>{s.current=!1,r({isBusy:!1,failure:"failure"in c?c.failure:void 0}),"done"in c&&t(c.done)}))}}}var eo=new Intl.NumberFormat("en",{maximumFractionDigits:0});function v(e){return e==null?"\u2013":eo.format(e||0)}function N(e,t){return`${v(e)} ${t}${e===1?"":
 "s"}`}function U(e){return e==null?"\u2013":`${e>0&&e<10?e.toFixed(1):v(e)}/s`}function F(e){if(e==null)return"\u2013";let t=Math.min(4,Math.floor(Math.log2(Math.
 max(e,1))/10));return`${(e/1024**t).toFixed(t&&1)} ${["B","KiB","MiB","GiB","TiB"][t]}`}function A(e){if(e==null)return"\u2013";let t=Math.round(e/1e3);return t<
 100?`${t} s`:t<6e3?`${Math.round(t/60)} min`:t<172800?`${(t/3600).toFixed(1)} h`:`${v(t/86400)} days`}function H(e){let t=new Date(e);return Number.isNaN(t.getTime())?
 String(e):t.toISOString()}function Me(e){return e.replace(/^[+-]?[1-9]\d{0,2}(,\d{3})+(?![\d,])/,t=>t.replaceAll(",",""))}function fe(e){return Me(e.trim()).replace(
 /^\d{4}-/,"@$&")}function Le(e){return typeof e=="string"?new TextEncoder().encode(e):Uint8Array.from(atob(e.base64),t=>t.charCodeAt(0))}function je(e){return Array.
-from(e,t=>t.toString(16).padStart(2,"0")).join(" ")}var to=new Intl.NumberFormat("en",{notation:"compact",maximumSignificantDigits:3}),[oo,st,ne,he,no,ro]=[170,12,144,48,30,90],so=[1,2,5,10,15,30,60,120,300,900,3600,
+from(e,t=>t.toString(16).padStart(2,"0")).join(" ")}var to=new Intl.NumberFormat("en",{notation:"compact",maximumSignificantDigits:3}),[oo,it,ne,he,no,ro]=[170,12,144,48,30,90],so=[1,2,5,10,15,30,60,120,300,900,3600,
 21600],io=20,ao=30;function ie({values:e}){let t=e.slice(-ao).filter(s=>s!==null),n=Math.max(1,...t),r=t.map((s,i)=>`${90*i/(t.length-1||1)},${19-18*s/n}`);return o(
 "svg",{class:"spark",viewBox:"0 0 90 20","aria-hidden":"true",children:o("polyline",{points:r.join(" ")})})}var lo=new Intl.DateTimeFormat("en-GB",{timeStyle:"m\
-edium"}),it=e=>lo.format(1e3*e);function at(e,t,n){let r=Math.ceil(e/n);return Array.from({length:Math.floor(t/n)-r+1},(s,i)=>(r+i)*n)}function co(e){let t=10**
+edium"}),at=e=>lo.format(1e3*e);function lt(e,t,n){let r=Math.ceil(e/n);return Array.from({length:Math.floor(t/n)-r+1},(s,i)=>(r+i)*n)}function co(e){let t=10**
 Math.floor(Math.log10(e));return t*([1,2,5].find(n=>n*t>=e)??10)}function uo({points:e,marked:t}){let[n,r]=["",""];e.forEach((i,l)=>{if(!i)return;let[c,d,f]=[i.
 join(),!e[l-1],!e[l+1]];n+=d?`M${c}h0`:`L${c}`,r+=`${d?`M${i[0]},${ne}`:""}L${c}${f?`V${ne}`:""}`});let s=e[t];return a(b,{children:[o("path",{class:"area",d:r}),
 o("path",{class:"line",d:n}),s&&o("circle",{cx:s[0],cy:s[1],r:4})]})}function re({title:e,lines:t}){let n=G(null),[r,s]=h(0),[i,l]=h(),[c,d]=h({});D(()=>{let x=new ResizeObserver(
 ([z])=>s(z?.contentRect.width??0));return n.current&&x.observe(n.current),()=>x.disconnect()},[]);let[f,m]=[Object.entries(t),Math.max(1,r-he-no)],u=Math.max(0,
-...W),p=Math.min(u-io,...W),g=1.1*Math.max(1,...f.flatMap(([x,z])=>c[x]?[]:z.map(Number))),S=x=>he+m*(x-p)/(u-p),w=x=>ne-(ne-st)*x/g,T=(u-p)*ro/m,C=at(p,u,so.find(
-x=>x>=T)??T),y=at(0,g,co(g/5)),L=x=>`M${S(x)},${st}V${ne}`,Q=i===void 0?[]:W.map(x=>Math.abs(S(x)-i)),pe=Q.indexOf(Math.min(...Q)),Je=W.at(pe)??u;return a("figu\
+...W),p=Math.min(u-io,...W),g=1.1*Math.max(1,...f.flatMap(([x,z])=>c[x]?[]:z.map(Number))),S=x=>he+m*(x-p)/(u-p),w=x=>ne-(ne-it)*x/g,T=(u-p)*ro/m,C=lt(p,u,so.find(
+x=>x>=T)??T),y=lt(0,g,co(g/5)),L=x=>`M${S(x)},${it}V${ne}`,Q=i===void 0?[]:W.map(x=>Math.abs(S(x)-i)),pe=Q.indexOf(Math.min(...Q)),Ke=W.at(pe)??u;return a("figu\
 re",{ref:n,class:"card graph",children:[o("figcaption",{children:e}),a("svg",{role:"img","aria-label":e,height:oo,onPointerMove:x=>l(x.clientX-x.currentTarget.getBoundingClientRect().
 left),onPointerLeave:()=>l(void 0),children:[o("path",{class:"grid",d:[...C.map(L),...y.map(x=>`M${he},${w(x)}h${m}`)].join("")}),C.map(x=>o("text",{class:"time",
-x:S(x),y:ne+18,children:it(x)})),y.map(x=>o("text",{class:"value",x:he-8,y:w(x)+4,children:to.format(x)})),pe>=0&&o("path",{class:"cursor",d:L(Je)}),f.map(([x,z],Ne)=>o(
-"g",{class:`series-${Ne}`,children:!c[x]&&o(uo,{points:W.map((Ht,Ke)=>z[Ke]==null?null:[S(Ht),w(z[Ke])]),marked:pe})}))]}),a("div",{class:"bar legend",children:[
-o("span",{class:"faint",children:it(Je)}),f.map(([x,z],Ne)=>a("button",{class:`series-${Ne}`,"aria-pressed":!c[x],onClick:()=>d({...c,[x]:!c[x]}),children:[x,":\
+x:S(x),y:ne+18,children:at(x)})),y.map(x=>o("text",{class:"value",x:he-8,y:w(x)+4,children:to.format(x)})),pe>=0&&o("path",{class:"cursor",d:L(Ke)}),f.map(([x,z],Ne)=>o(
+"g",{class:`series-${Ne}`,children:!c[x]&&o(uo,{points:W.map((Ht,Xe)=>z[Xe]==null?null:[S(Ht),w(z[Xe])]),marked:pe})}))]}),a("div",{class:"bar legend",children:[
+o("span",{class:"faint",children:at(Ke)}),f.map(([x,z],Ne)=>a("button",{class:`series-${Ne}`,"aria-pressed":!c[x],onClick:()=>d({...c,[x]:!c[x]}),children:[x,":\
  ",v(z.at(pe))]}))]})]})}var po={denied:"Denied",not_found:"Not found",other:"Failed",disconnected:"Disconnected",token:"No valid token"};function ge({children:e}){return o("p",{class:"\
 empty",children:o(J,{text:e})})}function J({text:e}){return o("bdi",{children:e.split(/`([^`]+)`/).map((t,n)=>n%2?o("code",{children:t}):t)})}function ae({failure:e,
 children:t}){return e?a("div",{class:"alert",role:"alert",children:[o("strong",{children:po[e.kind]})," ",o(J,{text:e.message}),e.hint&&o("div",{class:"faint",children:o(
@@ -82,12 +82,12 @@ T),children:T.title}):T.title}))})}),o("tbody",{children:m.slice(p,g).map(T=>o("
 t.length>be&&a("div",{class:"bar pages",children:[a("span",{class:"faint",children:[v(p+1)," to ",v(g)," of ",v(t.length)]}),o("button",{type:"button",disabled:u===
 0,onClick:()=>d(u-1),children:"Previous"}),o("button",{type:"button",disabled:g===t.length,onClick:()=>d(u+1),children:"Next"})]})]})}function Fe(){let[e="",t]=location.hash.replace(/^#\/?/,"").split("?");try{return{path:e.split("/").map(decodeURIComponent),query:new URLSearchParams(t)}}catch{
 return{path:[e],query:new URLSearchParams}}}function _(e,t={}){let n=new URLSearchParams(Object.entries(t).filter(([,r])=>r)).toString();return`#/${e.map(encodeURIComponent).
-join("/")}${n&&`?${n}`}`}function Y(e){return _(["topics",e.topic,"records",e.partition,e.offset])}var lt=(e,t)=>t===null?null:Math.max(0,e.now_ms-t),ct=e=>e==null?"never":`${A(e)} ago`,dt=({state:e})=>+(e==="late"||e==="failing"),go=[{title:"Task",sort:e=>e.
+join("/")}${n&&`?${n}`}`}function Y(e){return _(["topics",e.topic,"records",e.partition,e.offset])}var Ae=(e,t)=>t===null?null:Math.max(0,e.now_ms-t),ct=e=>e==null?"never":`${A(e)} ago`,dt=({state:e})=>+(e==="late"||e==="failing"),go=[{title:"Task",sort:e=>e.
 id,cell:e=>o(E,{text:e.id,href:_(["groups",e.group])})},{title:"State",sort:e=>e.state,cell:e=>o(I,{state:e.state})},{title:"Runner",sort:e=>e.runner,cell:e=>o(
-E,{text:e.runner})},k("Every",e=>e.interval_ms,A),k("Last success",e=>lt(e,e.last_success_ms),ct),k("Behind",e=>e.behind_ms,A),{title:"Records behind",class:"nu\
-mber",sort:e=>e.pending_records,cell:e=>`${e.count_complete?"":"at least "}${v(e.pending_records)}`},k("Failing topics",e=>e.failing_topics_total),{title:"Last \
-error",class:"prose",cell:e=>e.last_error&&o("bdi",{children:`${ct(lt(e,e.last_error_ms))}: ${e.last_error}`})}];function ut({tasks:e}){return o(R,{name:"Tasks",
-rows:e.toSorted((t,n)=>dt(n)-dt(t)),columns:go,id:t=>`${t.group}
+E,{text:e.runner})},k("Every",e=>e.interval_ms,A),{...k("Last success",e=>Ae(e,e.last_success_ms)),cell:e=>e.last_success_ms===null&&e.failing_topics_total>0?"u\
+nknown":ct(Ae(e,e.last_success_ms))},k("Behind",e=>e.behind_ms,A),{title:"Records behind",class:"number",sort:e=>e.pending_records,cell:e=>`${e.count_complete?"":
+"at least "}${v(e.pending_records)}`},k("Failing topics",e=>e.failing_topics_total),{title:"Last error",class:"prose",cell:e=>e.last_error&&o("bdi",{children:`${ct(
+Ae(e,e.last_error_ms))}: ${e.last_error}`})}];function ut({tasks:e}){return o(R,{name:"Tasks",rows:e.toSorted((t,n)=>dt(n)-dt(t)),columns:go,id:t=>`${t.group}
 ${t.id}`,empty:"No task was found. `qute agent` records its compactions, archives and mirrors here."})}function bo({broker:e,cluster:t}){let n=t?.disks[e.id],{leads:r=0,holds:s=0}=t?.replicas?.[e.id]??{};return a("article",{class:`card broker ${e.state}`,"aria-la\
 bel":e.name,children:[a("div",{class:"bar",children:[o("h4",{class:"grow",children:e.name}),e.controller&&o("span",{class:"badge",children:"controller"}),o(I,{state:e.
 state})]}),o("div",{class:"faint mono",children:e.address}),o("div",{title:"With those of the internal topic __groups",children:t?.replicas?`leads ${v(r)} of ${N(
@@ -120,13 +120,13 @@ changing:c,onSubmit:()=>c.run(e==="topic"?{topic:t,confirm:s}:{group:t,confirm:s
 d,"."]})),o(ee,{name:t,value:s,onInput:i})]})}var wo=10;function ye({title:e,rows:t,trouble:n,action:r,children:s}){let[i,l]=h(""),c=`Search ${e.toLowerCase()}`;return a(b,{children:[a("div",{class:"bar tit\
 le",children:[o("h1",{class:"grow",children:e}),o("input",{type:"search","aria-label":c,placeholder:"Search",value:i,onInput:d=>l(d.currentTarget.value)}),r]}),
 n.length>0&&a("details",{class:"note",children:[a("summary",{children:["Figures may be missing: ",N(n.length,"problem")]}),n.slice(0,wo).map(d=>o("div",{children:d}))]}),
-s(t.filter(d=>d.name.toLowerCase().includes(i.trim().toLowerCase())))]})}function Ae(e,t){if(t?.conditions.includes("failing"))return"jobs fail";let n=$e(e);return n===0?t&&t.retrying+t.parked>0?"jobs remain":"caught up":/^qute-(compact$|archive)/.
-test(e)?"next round":n===1/0?"not falling":A(n)}function ht({state:e,jobs:t}){return t?.conditions.length?t.conditions:[e]}function Ie({group:e}){return o("span",
+s(t.filter(d=>d.name.toLowerCase().includes(i.trim().toLowerCase())))]})}function Ie(e,t){if(t?.conditions.includes("failing"))return"jobs fail";let n=$e(e);return n===0?t&&t.retrying+t.parked>0?"jobs remain":"caught up":/^qute-(compact$|archive)/.
+test(e)?"next round":n===1/0?"not falling":A(n)}function ht({state:e,jobs:t}){return t?.conditions.length?t.conditions:[e]}function Be({group:e}){return o("span",
 {class:"bar",children:ht(e).map(t=>o(I,{state:t}))})}var So=[{title:"Group",sort:e=>e.name,cell:e=>a(b,{children:[o(E,{text:e.name,href:_(["groups",e.name])}),"\
- ",e.is_queue&&o("span",{class:"badge",children:"queue"})]})},{title:"State",sort:e=>ht(e).join(),cell:e=>o(Ie,{group:e})},k("Members",e=>e.members),k("Lag",e=>e.
+ ",e.is_queue&&o("span",{class:"badge",children:"queue"})]})},{title:"State",sort:e=>ht(e).join(),cell:e=>o(Be,{group:e})},k("Members",e=>e.members),k("Lag",e=>e.
 lag),{title:"",class:"tight",cell:e=>o(ie,{values:j(`lag group ${e.name}`)})},k("Lag in time",e=>e.lag_ms,A),{title:"Gone in",class:"number",sort:e=>$e(e.name),
-cell:e=>Ae(e.name,e.jobs)}];function Be({rows:e,empty:t}){return o(R,{name:"Groups",rows:e,columns:So,id:n=>n.name,empty:t})}function gt({overview:{groups:e,trouble:t}}){
-let n=e.length>0?"No group matches.":"There is no group or queue that you may see.";return o(ye,{title:"Groups and queues",rows:e,trouble:t,children:r=>o(Be,{rows:r,
+cell:e=>Ie(e.name,e.jobs)}];function We({rows:e,empty:t}){return o(R,{name:"Groups",rows:e,columns:So,id:n=>n.name,empty:t})}function gt({overview:{groups:e,trouble:t}}){
+let n=e.length>0?"No group matches.":"There is no group or queue that you may see.";return o(ye,{title:"Groups and queues",rows:e,trouble:t,children:r=>o(We,{rows:r,
 empty:n})})}var bt=["ready","running","scheduled","retrying","parked"];function we({topic:e,partition:t,offset:n,jobs:r}){return`${e??"(deleted)"}/${t}@${n}${r>1?`-${n+r-1}`:
 ""}`}function ko({member:e,parked_by:t,due_ms:n,since_ms:r}){let s=r===null?"":`since ${H(r)}`;return t?`by ${t.slice(0,8)} ${s}`:e?`on ${e.slice(0,8)} ${s}`:n===
 null?s:`due ${H(n)}`}var vt=[{title:"Job",sort:we,cell:e=>o(E,{text:we(e),href:e.topic?Y({...e,topic:e.topic}):void 0})},{title:"State",sort:e=>e.state,cell:e=>o(
@@ -187,11 +187,11 @@ test(s)),[n,r]=h(t[0]??e[0]??"");return a("div",{class:"bar",children:[o("select
 children:[...new Set([...t,...e])].map(s=>o("option",{value:s,children:s}))}),o("a",{class:"button",href:_(["topics",n,"dead-letters"]),children:"Show dead lett\
 ers"})]})}function _t({name:e,overview:t}){let n=$("group",{group:e}),r=t.groups.find(m=>m.name===e),{state:s,queue:i,jobs:l,partitions:c=[]}=n.data??{},d=e.startsWith(
 "qute-redrive")&&c.length>0,f=[...new Set(c.flatMap(m=>m.topic??[]))];return a(b,{children:[a("div",{class:"bar title",children:[o("h1",{children:e}),i&&o("span",
-{class:"badge",children:"queue"}),s&&o(Ie,{group:{state:s,jobs:l}}),o("span",{class:"grow"}),!t.read_only&&s&&a(b,{children:[l?.detailed&&o(B,{label:l.paused?"R\
+{class:"badge",children:"queue"}),s&&o(Be,{group:{state:s,jobs:l}}),o("span",{class:"grow"}),!t.read_only&&s&&a(b,{children:[l?.detailed&&o(B,{label:l.paused?"R\
 esume queue":"Pause queue",children:m=>o(Tt,{group:e,isPaused:l.paused,onClose:m})}),o(B,{label:"Reset offsets",children:m=>o(Ct,{group:e,topics:f,onClose:m})}),
 o(B,{label:"Delete group",children:m=>o(ve,{kind:"group",name:e,warning:d?_o:i&&Ro,onClose:m})})]})]}),o(V,{watched:n,children:m=>a(b,{children:[d&&o("p",{class:"\
 note",children:"This group remembers which dead letters were redriven. It has lag while others wait."}),l&&o(kt,{queue:l}),o(K,{of:{Lag:v(r?.lag),"Lag in time":A(
-r?.lag_ms),"Gone in":Ae(e,l),[i?"Finished":"Committed"]:U(r?.out_per_s),...i&&{Suspects:v(i.suspects)}}}),l?.detailed&&o(yt,{group:e,queue:l,isReadOnly:t.read_only}),
+r?.lag_ms),"Gone in":Ie(e,l),[i?"Finished":"Committed"]:U(r?.out_per_s),...i&&{Suspects:v(i.suspects)}}}),l?.detailed&&o(yt,{group:e,queue:l,isReadOnly:t.read_only}),
 o(re,{title:"Lag in records",lines:{lag:j(`lag group ${e}`)}}),o("h2",{children:"Members"}),o($o,{group:m}),o("h2",{children:"Partitions"}),o(Po,{group:m}),o("h\
 2",{children:"Dead letters"}),o(Eo,{topics:d?f:t.topics.map(u=>u.name)})]})})]})}var Rt=20;function ce(e){return N(e.reduce((t,n)=>t+n.records,0),"dead letter")}function de({topic:e,selection:t,readers:n=[],onDone:r,onClose:s,children:i}){let[
 l,c]=h(""),d=O("redrive",f=>{s(),r(f)});return a(M,{title:"Redrive",action:"Redrive",changing:d,onSubmit:()=>d.run({topic:e,to:l.trim()||null,selection:t}),onClose:s,
@@ -225,7 +225,7 @@ n<3&&s.length<=12),[c,d]=h(Et),f=e!==void 0&&a("bdi",{class:"name",children:[e,"
 c&&o("button",{onClick:()=>d(c+Et),children:"Show more"})]})}function jo({bytes:e}){let[t,n]=h(Mo),r=[];for(let s=0;s<Math.min(t,e.length);s+=16){let i=e.subarray(
 s,s+16),l=String.fromCharCode(...i).replace(/[^ -~]/g,".");r.push(`${s.toString(16).padStart(6,"0")}  ${je(i).padEnd(47)}  ${l}`)}return a(b,{children:[o("pre",
 {children:r.join(`
-`)}),e.length>t&&o("button",{onClick:()=>n(4*t),children:"Show more"})]})}function We({title:e,bytes:t}){let n=se(()=>typeof t=="string"?Lo(t):void 0,[t]),r=se(
+`)}),e.length>t&&o("button",{onClick:()=>n(4*t),children:"Show more"})]})}function Ge({title:e,bytes:t}){let n=se(()=>typeof t=="string"?Lo(t):void 0,[t]),r=se(
 ()=>Le(t??""),[t]),s=[...n?["Tree"]:[],...typeof t=="string"?["Text"]:[],"Hex"],[i,l]=h(n||Vt(t)?s[0]:"Hex");return a("section",{"aria-label":e,children:[a("div",
 {class:"bar",children:[o("h2",{children:e}),o("span",{class:"faint grow",children:r.length>0&&F(r.length)}),r.length>0&&s.map(c=>o("button",{"aria-pressed":c===
 i,onClick:()=>l(c),children:c}))]}),o("div",{class:"card mono bytes",children:r.length===0?o(te,{bytes:t}):i==="Tree"?o(Ot,{value:n,depth:0}):i==="Text"&&typeof t==
@@ -235,7 +235,7 @@ cord",s,{once:!0}),d=_(["topics",s.topic,"records"],{partition:`${s.partition}`,
 timestamp_ms:g,broker_time_ms:S})=>a(b,{children:[o(K,{of:{Partition:s.partition,Offset:o("a",{href:d,children:s.offset}),Stored:o("small",{children:H(S)}),"Pro\
 ducer's timestamp":o("small",{children:H(g)})}}),p&&a("p",{class:"note",children:["Dead letter of"," ",a("a",{href:Y(p),children:[p.topic," ",p.partition," / ",
 p.offset]})," ","after ",N(p.attempts,"attempt"),": ",o("bdi",{children:p.error})]}),p&&!r&&o(B,{label:"Redrive this record",children:w=>o(de,{topic:e,selection:{
-records:[[t,n]]},onDone:l,onClose:w,children:"This writes the record back, unless it was redriven before."})}),i&&o(Se,{...i}),o(We,{title:"Key",bytes:f}),o(We,
+records:[[t,n]]},onDone:l,onClose:w,children:"This writes the record back, unless it was redriven before."})}),i&&o(Se,{...i}),o(Ge,{title:"Key",bytes:f}),o(Ge,
 {title:"Value",bytes:m}),o("h2",{children:"Headers"}),o(R,{name:"Headers",rows:[...u.entries()],id:([w])=>w,empty:"The record has no headers.",columns:[{title:"\
 Name",cell:([,w])=>o(te,{bytes:w.name})},{title:"Value",cell:([,w])=>o(Do,{...w})}]})]})})}var Fo=100,Ao={key:"whole key",text:"text anywhere",json:"JSON field"};function jt({rows:e,empty:t}){let n=s=>`${s.partition} / ${s.offset}`,r={title:"Error",class:"\
 wide",cell:s=>o("bdi",{title:s.dead_letter?.error,children:s.dead_letter?.error})};return o("div",{class:"records",children:o(R,{name:"Records",rows:e,id:n,empty:t,
@@ -269,12 +269,12 @@ d"}),o("a",{class:"button",href:_(["topics",e,"records"],{partition:s.partition}
 map(T=>T.join(":")).join()};location.assign(_(["topics",e,"records"],{...Object.fromEntries(t),...w}))},u={topic:e,partition:i?Number(i):null},p=c?{in:f==="text"||
 f==="json"?f:"key",text:c}:null;return a("div",{children:[o(Go,{topic:e,query:t,partitions:n,onRepeat:()=>s(r+1)}),l||p?o(Wo,{...u,from:l??"start",search:p,next:d?
 Bo(d):null,backwards:!p&&t.has("before"),onTurn:m},r):o(Io,{...u})]},t.toString())}var It="no limit",Uo={day:86400000n,h:3600000n,min:60000n,s:1000n,ms:1n},Ho={TiB:2n**40n,TB:10n**12n,GiB:2n**30n,GB:10n**9n,MiB:2n**20n,MB:10n**6n,KiB:1024n,B:1n};
-function Ge(e){return Object.entries(e.endsWith("_ms")?Uo:e.includes("bytes")?Ho:{})}function ke(e,t){if(t==="-1"&&Ge(e).length>0)return It;let n=/^[1-9]\d*$/.test(
-t)&&Ge(e).find(([,s])=>BigInt(t)%s===0n);if(!n)return t;let r=BigInt(t)/n[1];return`${r.toLocaleString("en")} ${n[0]}${n[0]==="day"&&r>1?"s":""}`}function Ue(e,t){
-let n=t.trim();return Ge(e).length===0?n:n===It?"-1":Me(n)}function Te(e){let t=n=>{let[r="",...s]=n.split("=");return[r.trim(),Ue(r.trim(),s.join("="))]};return Object.
+function Ue(e){return Object.entries(e.endsWith("_ms")?Uo:e.includes("bytes")?Ho:{})}function ke(e,t){if(t==="-1"&&Ue(e).length>0)return It;let n=/^[1-9]\d*$/.test(
+t)&&Ue(e).find(([,s])=>BigInt(t)%s===0n);if(!n)return t;let r=BigInt(t)/n[1];return`${r.toLocaleString("en")} ${n[0]}${n[0]==="day"&&r>1?"s":""}`}function He(e,t){
+let n=t.trim();return Ue(e).length===0?n:n===It?"-1":Me(n)}function Te(e){let t=n=>{let[r="",...s]=n.split("=");return[r.trim(),He(r.trim(),s.join("="))]};return Object.
 fromEntries(e.split(`
 `).filter(n=>n.trim()).map(t))}function Jo({topic:e,settings:t,onClose:n}){let[r]=h(Object.fromEntries(t.map(y=>[y.name,y.source==="default"?"":ke(y.name,y.value)]))),[s,i]=h(r),[l,c]=h(""),[
-d,f]=h(""),m=O("alter_topic",n),u=Object.entries(s).filter(([y,L])=>L.trim()!==r[y]),p={...Te(l),...Object.fromEntries(u.map(([y,L])=>[y,Ue(y,L)||null]))},g=Object.
+d,f]=h(""),m=O("alter_topic",n),u=Object.entries(s).filter(([y,L])=>L.trim()!==r[y]),p={...Te(l),...Object.fromEntries(u.map(([y,L])=>[y,He(y,L)||null]))},g=Object.
 keys(p),S=g.some(y=>y.startsWith("retention_")||y==="replicas"||y==="auto_compact"),w=g.includes("partitioner"),T=S||w,C=y=>ke(y,t.find(L=>L.name===y)?.default??
 "");return a(M,{title:"Edit settings",action:"Save",isDangerous:T,isReady:g.length>0&&(!T||d===e),changing:m,onSubmit:()=>m.run({topic:e,settings:p,confirm:d}),
 onClose:n,children:[o("p",{class:"faint",children:"Write values such as 30 days, 10 GiB or no limit. An empty field has the default."}),o("div",{class:"fields",
@@ -285,17 +285,17 @@ e their order, and in a table an old value can outlive its deletion."}),T&&o(ee,
 "section",{"aria-label":"Settings",children:[a("div",{class:"bar",children:[o("h2",{class:"grow",children:"Settings"}),!n&&o(B,{label:"Edit settings",children:r=>o(
 Jo,{topic:e,settings:t,onClose:r})})]}),o(R,{name:"Settings",rows:t,id:r=>r.name,empty:"The topic has none of its own, and you may not see the defaults.",columns:[
 {title:"Setting",cell:r=>o("code",{children:r.name})},{title:"Value",cell:r=>o("bdi",{class:"mono",title:r.value,children:ke(r.name,r.value)})},{title:"Source",
-cell:r=>o("span",{class:r.source==="default"?"faint":"",children:r.source})}]})]})}var Ko={"":"Overview",records:"Records","dead-letters":"Dead letters"};function He({log_start_offset:e,high_watermark:t}){return e===null||t===null?null:t-e}function Xo({
+cell:r=>o("span",{class:r.source==="default"?"faint":"",children:r.source})}]})]})}var Ko={"":"Overview",records:"Records","dead-letters":"Dead letters"};function Je({log_start_offset:e,high_watermark:t}){return e===null||t===null?null:t-e}function Xo({
 partition:e}){return a("div",{class:"bar",children:[e.leader===null&&o("span",{class:"badge fail",children:"no leader"}),e.replicas.map(t=>{let n=t.state==="dea\
 d"?"dead":t.role!=="voter"?t.role:t.in_step===!1?"behind":"",r=n||(t.broker===e.leader?"leader":"");return a("span",{class:`badge ${n==="dead"?"fail":n?"warn":r&&
 "ok"}`,children:[t.name||t.address||t.broker,r&&` \xB7 ${r}`]})})]})}function Qo({name:e,overview:t}){let n=$("topic",{topic:e}),r=t.topics.find(s=>s.name===e);
-return o(V,{watched:n,children:({partitions:s,settings:i,sizes:l})=>{let c=s.reduce((u,p)=>u+(l[p.partition]??NaN),0),d=s.map(He).filter(u=>u!==null),[f,m]=[Math.
+return o(V,{watched:n,children:({partitions:s,settings:i,sizes:l})=>{let c=s.reduce((u,p)=>u+(l[p.partition]??NaN),0),d=s.map(Je).filter(u=>u!==null),[f,m]=[Math.
 max(0,...d),d.reduce((u,p)=>u+p,0)];return a(b,{children:[o(K,{of:{Records:v(d.length>0?m:null),Size:F(Number.isNaN(c)?null:c),Partitions:v(s.length),"Skew (max\
  / mean)":m>0?`${(f*d.length/m).toFixed(2)}\xD7`:v(null),Written:U(r?.in_per_s),Committed:U(r?.out_per_s)}}),o(re,{title:"Records a second",lines:{written:j(`in\
  topic ${e}`),committed:j(`out topic ${e}`)}}),o("h2",{children:"Partitions"}),o(R,{name:"Partitions",rows:s,id:u=>u.partition,empty:"There are none.",columns:[
 {title:"Partition",sort:u=>u.partition,cell:u=>o("a",{href:_(["topics",e,"records"],{partition:`${u.partition}`}),children:u.partition})},k("Start",u=>u.log_start_offset),
-k("End",u=>u.high_watermark),k("Records",He),k("Size",u=>l[u.partition],F),{title:"Share",cell:u=>o("progress",{"aria-label":"Share",value:He(u)??0,max:f||1})},
-{title:"Replicas",cell:u=>o(Xo,{partition:u})}]}),o("h2",{children:"Groups"}),o(Be,{rows:t.groups.filter(u=>u.topics.includes(e)),empty:"No group reads this top\
+k("End",u=>u.high_watermark),k("Records",Je),k("Size",u=>l[u.partition],F),{title:"Share",cell:u=>o("progress",{"aria-label":"Share",value:Je(u)??0,max:f||1})},
+{title:"Replicas",cell:u=>o(Xo,{partition:u})}]}),o("h2",{children:"Groups"}),o(We,{rows:t.groups.filter(u=>u.topics.includes(e)),empty:"No group reads this top\
 ic."}),o(Bt,{topic:e,settings:i,isReadOnly:t.read_only})]})}})}function Wt({name:e,route:t,overview:n}){let[,,r="",s,i]=t.path;return a(b,{children:[a("div",{class:"\
 bar title",children:[o("h1",{class:"grow",children:e}),!n.read_only&&n.topics.some(l=>l.name===e)&&a(b,{children:[o(B,{label:"Produce a record",children:l=>o(Pt,
 {topic:e,onClose:l})}),o(B,{label:"Delete topic",children:l=>o(ve,{kind:"topic",name:e,onClose:l})})]})]}),o("nav",{class:"tabs","aria-label":"Topic",children:Object.
@@ -316,7 +316,7 @@ map(l=>({...l,bytes:r.get(l.name)})),trouble:t,action:s,children:l=>o(R,{name:"T
 r):o(Ut,{overview:t}):n==="groups"?r?o(_t,{name:r,overview:t},r):o(gt,{overview:t}):n==="cluster"||!n?o(ft,{overview:t}):o(ge,{children:"There is no such page."})}
 function Zo(){let[e,t]=h(localStorage.getItem("theme")??"light dark");return D(()=>{document.documentElement.style.colorScheme=e,localStorage.setItem("theme",e)},
 [e]),a("select",{"aria-label":"Theme",value:e,onChange:n=>t(n.currentTarget.value),children:[o("option",{value:"light dark",children:"System"}),o("option",{value:"\
-light",children:"Light"}),o("option",{value:"dark",children:"Dark"})]})}function en(){let[e,t]=h(Fe()),n=G(null),r=$("overview",{},{each:qe});return D(()=>{addEventListener(
+light",children:"Light"}),o("option",{value:"dark",children:"Dark"})]})}function en(){let[e,t]=h(Fe()),n=G(null),r=$("overview",{},{each:Ye});return D(()=>{addEventListener(
 "hashchange",({oldURL:s})=>_e(s)?location.reload():t(Fe()))},[]),D(()=>{document.title=`${e.path[1]??(e.path[0]||"cluster")} \xB7 Qute`,document.activeElement===
 document.body&&history.length>1&&n.current?.focus({preventScroll:!0})},[e]),a(b,{children:[a("header",{children:[a("strong",{class:"brand",children:[o("img",{src:"\
 /icon.svg",alt:""})," Qute"]}),o("nav",{"aria-label":"Sections",children:Object.entries(qo).map(([s,i])=>o("a",{href:_([s]),"aria-current":(e.path[0]||"cluster")===

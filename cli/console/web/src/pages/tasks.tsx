@@ -16,7 +16,12 @@ const COLUMNS: Column<Task>[] = [
   { title: "State", sort: (it) => it.state, cell: (it) => <Badge state={it.state} /> },
   { title: "Runner", sort: (it) => it.runner, cell: (it) => <Name text={it.runner} /> },
   numbers("Every", (it) => it.interval_ms, duration),
-  numbers("Last success", (it) => age(it, it.last_success_ms), ago),
+  {
+    ...numbers<Task>("Last success", (it) => age(it, it.last_success_ms)),
+    // A failing topic may not say when it was last complete.
+    cell: (it) =>
+      it.last_success_ms === null && it.failing_topics_total > 0 ? "unknown" : ago(age(it, it.last_success_ms)),
+  },
   numbers("Behind", (it) => it.behind_ms, duration),
   {
     title: "Records behind",
