@@ -183,7 +183,8 @@ async fn trim_deletes_nothing_in_a_dry_run_or_for_an_unlikely_time() {
     trim(&["latest", "--dry-run"])
         .await
         .expect(0)
-        .says("3 records would be");
+        .says("3 records would be")
+        .says("that is about");
     trim(&["4", "--dry-run"])
         .await
         .expect(1)
