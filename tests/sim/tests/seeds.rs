@@ -90,8 +90,8 @@ fn kafka_clients_lose_and_skip_nothing_while_gateways_fail() {
 /// The first seed has a truncation, and the second one a restore from the archive. Both begin with a run that loses nothing.
 #[test]
 fn s38_no_reader_of_the_combined_features_misses_a_record_after_a_recovery() {
-    let totals = pass(SeedRange::Combined, 1..3);
-    assert_eq!(totals.counts["combined.losses"], 2, "{totals}");
+    let totals = pass(SeedRange::Combined, 1..sized(2, 3));
+    assert_eq!(totals.counts["combined.losses"], totals.seeds, "{totals}");
     assert!(totals.reached.contains_key("records.fork"), "{totals}");
 }
 
