@@ -56,7 +56,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: qute-kafka }
       containers:
         - name: gateway
-          image: registry.example/qute:0.1.1
+          image: registry.example/qute:0.1.2
           command: [qute, kafka]
           args:
             - --id=$(POD_INDEX)

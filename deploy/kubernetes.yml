@@ -64,7 +64,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: qute }
       containers:
         - name: broker
-          image: registry.example/qute:0.1.1
+          image: registry.example/qute:0.1.2
           args:
             - --name=$(POD_NAME)
             - --listen=0.0.0.0:7700
@@ -193,7 +193,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: qute-agent }
       containers:
         - name: agent
-          image: registry.example/qute:0.1.1
+          image: registry.example/qute:0.1.2
           command: [qute, agent]
           args:
             - --config=/etc/qute-agent/settings/agent.toml
