@@ -702,6 +702,14 @@ async fn topic_without_a_worker_stalls_a_queue_whose_other_topics_are_served() {
     produce(&cluster, "unread", 1).await;
     // It does not wait for that job.
     ok(&cluster, "work read -q q --end -- true").await;
+    for purge in ["queue cancel q --state ready", "group reset q --to end"] {
+        let purged = ok(&cluster, &format!("{purge} --execute")).await;
+        purged.says("leaves out the jobs in topic unread,");
+    }
+    for flag in ["--dry-run", "--execute"] {
+        let refused = call(&cluster, &format!("queue cancel q unread/0@0 {flag}")).await;
+        refused.expect(1).says("does not read this partition");
+    }
     for topic in ["in", "read"] {
         produce(&cluster, topic, 1).await;
     }

@@ -16,6 +16,7 @@ use qute_client::group::{OffsetMove, PartitionLag, ResetPlan, ResetTo};
 
 use super::group_errors::{refused, similar_group};
 use super::queue::report::Status;
+use super::queue::unread;
 use crate::args::{self, Global, Output, Reset};
 use crate::connection::{connect, failure, optional_cluster_info};
 use crate::exit::{CommandError, Exit};
@@ -214,6 +215,10 @@ pub(crate) async fn reset_offsets(
     };
     let exit = output::print(&planned, global.output)?;
     warn_of_jobs(&planned.moves);
+    let is_queue = planned.moves.iter().any(|it| it.dropped_jobs.is_some());
+    if is_queue && args.topics.is_empty() && args.from_file.is_none() {
+        unread::warn(&client, &args.group).await;
+    }
     warn_of_repeats(&skipping);
     warn_of_copies(&client, args, &skipping).await;
     say(said(&planned));

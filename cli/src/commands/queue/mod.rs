@@ -8,6 +8,7 @@
 //! | `retention.rs` | which queues retention does not wait for, and which groups hold it up |
 //! | `selection.rs` | which jobs a name would cancel (pure) |
 //! | `dead_letters.rs` | in which topics dead letters wait |
+//! | `unread.rs` | the warning of topics that no worker has read |
 
 pub(super) mod condition;
 pub(super) mod dead_letters;
@@ -15,6 +16,7 @@ mod periodic;
 pub(super) mod report;
 pub(super) mod retention;
 mod selection;
+pub(super) mod unread;
 
 use qute_client::group::{JobFilter, JobState};
 use qute_client::{Client, OffsetSpec, Result};
@@ -63,6 +65,11 @@ pub(crate) async fn run(command: &QueueCommand, dry_run: bool, global: &Global) 
         QueueCommand::Pause { .. } => queue.pause().await,
         QueueCommand::Resume { .. } => queue.resume().await,
     };
+    if let (QueueCommand::Cancel { jobs, .. }, Ok(_)) = (command, &answered)
+        && matches!(jobs.state, Some(JobState::Ready | JobState::Scheduled))
+    {
+        unread::warn(&queue.client, queue.name).await;
+    }
     match answered {
         Ok(ending) => ending,
         // The group is no queue, or the feature level is too low. The usual hint at --help would mislead.
@@ -175,17 +182,19 @@ impl Queue<'_> {
                 it.partition.topic.as_ref() == Some(&name.partition.topic)
                     && it.partition.partition == name.partition.partition
             });
+            if !is_read {
+                faults.push(format!(
+                    "{name}: queue {} does not read this partition, or no worker has begun to",
+                    self.name
+                ));
+                continue;
+            }
             let (taken, running) = unfinished.take(name);
             total.changed += taken;
             total.running += running;
             if running > 0 {
                 let jobs = counted(running, "running job");
                 faults.push(format!("{name}: {jobs} would be left alone"));
-            } else if taken == 0 && !is_read {
-                faults.push(format!(
-                    "{name}: queue {} does not read this partition, or no worker has begun to",
-                    self.name
-                ));
             } else if taken == 0 {
                 faults.push(format!("{name} {}", self.why_unchanged(name).await));
             }
