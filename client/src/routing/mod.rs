@@ -69,7 +69,9 @@ pub(crate) use read_once::ReadOnce;
 pub(crate) use request::{Answering, RoutedRequest};
 pub(crate) use route::{NextRoute, Replica, RetryCost, Route, choose_replica};
 pub(crate) use search::{GROUPS_TOPIC, LeaderSearch};
-pub(crate) use view::{Leader, Topic, View, read_voters};
+#[cfg(feature = "raw")]
+pub(crate) use view::read_voters;
+pub(crate) use view::{Leader, Topic, View};
 pub(crate) use watch::spawn_watch;
 
 /// Topic names in one request.

@@ -31,6 +31,7 @@ use crate::record::Name;
 use context::Context;
 pub use context::Settings;
 pub use conversion::Conversion;
+#[cfg(feature = "raw")]
 pub(crate) use conversion::convert;
 pub use pool::{Pool, Round};
 

@@ -32,6 +32,7 @@ mod source;
 mod state;
 
 pub use changes::Change;
+#[cfg(feature = "raw")]
 pub(crate) use compactor::convert;
 pub use compactor::{Compaction, Compactor, Outcome};
 #[doc(hidden)]

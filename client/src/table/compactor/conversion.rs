@@ -39,6 +39,7 @@ pub enum Conversion {
     },
 }
 
+#[cfg_attr(not(feature = "raw"), allow(dead_code, reason = "only `raw` converts"))]
 pub(crate) fn convert<'a>(
     client: &'a Client,
     topic: &'a Arc<Topic>,
