@@ -25,6 +25,7 @@ class Job:
         command = [sys.executable, "-m", "pytest", f"test/integration/test_{self.name}_integration.py", "--verbose"]
         # The suite's own kind of timeout would end pytest, and leave the later tests without an outcome.
         command += ["--timeout=60", "--timeout-method=signal", "--log-level=INFO", "--tb=short", f"--junitxml={report}"]
+        command += ["-p", "test.bootstrap_first"]
         with gateway(logs) as address, (logs / "test.log").open("w") as file:
             environment = os.environ | {"KAFKA_URI": f"kafka://{address}", "KAFKA_VERSION": KAFKA_VERSION}
             # The fixtures insist on a directory for Kafka, even if they do not start it.
