@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from inputs import Inputs
-from runner import Part, main, select
+from runner import BACKGROUND, Part, main, select
 
 ROOT = Path(__file__).resolve().parent.parent
 PROGRAMS = ("qute-broker-daemon", "qute-cli")
@@ -51,6 +51,10 @@ def suite(name: str, command: str, inputs: Inputs, *needs: Part) -> Part:
     return Part(name, command, inputs, (*needs, OPTIMIZED))
 
 
+def in_lane(lane: str, *parts: Part) -> list[Part]:
+    return [replace(part, lane=lane) for part in parts]
+
+
 def release() -> list[Part]:
     kafka = Inputs(("tests/kafka", "tests/data"), PROGRAMS)
     python = also(kafka, "client/python", "deploy", "examples/python-jobs", "docs/PYTHON.md", "docs/PYTHON-JOBS.md")
@@ -63,7 +67,7 @@ def release() -> list[Part]:
         "mixed/build",
         "tests/build-release $(grep -v '^#' tests/previous-release)",
         Inputs(("tests/build-release", "tests/previous-release")),
-        is_background=True,
+        lane=BACKGROUND,
     )
     return [
         Part("ci", ".ci/run", Inputs((".",))),
@@ -74,28 +78,37 @@ def release() -> list[Part]:
             SIMULATION,
         ),
         # These take the CPU time that linking and the suites leave. They lock cargo out of target/debug.
-        Part("features", ".ci/parts/features", with_manual, is_background=True),
-        Part("crates", ".ci/parts/crates", with_manual, is_background=True),
+        Part("features", ".ci/parts/features", with_manual, lane=BACKGROUND),
+        Part("crates", ".ci/parts/crates", with_manual, lane=BACKGROUND),
         previous,
-        Part("semver", ".ci/parts/semver", RUST, is_background=True),
+        Part("semver", ".ci/parts/semver", RUST, lane=BACKGROUND),
+        # Suites wait most of the time. The three lanes end at about the same time.
+        *in_lane(
+            "suites",
+            suite("kafka/clients", "tests/kafka/run", also(kafka, "bench/kafka", "tests/console")),
+            suite("kafka/suites", "tests/kafka/suites/run", kafka),
+            suite("kafka/programs", "tests/kafka/programs/run", also(kafka, "docs/KAFKA.md", "examples/from-kafka")),
+            suite("console", "tests/console/run", CONSOLE),
+            suite("containers", "tests/deploy/run-podman", also(DEPLOY, ".dockerignore")),
+        ),
         PACKAGES,
+        *in_lane(
+            "wheel",
+            suite(
+                "wheel/file",
+                'python3 -m zipfile --list "$TARGET_DIR"/packages/*.whl | grep licenses/LICENSE-THIRD-PARTY;'
+                'client/python/tests/as-user "$TARGET_DIR"/packages/*.whl',
+                python,
+                PACKAGES,
+            ),
+            *(
+                suite(
+                    f"wheel/{it}", f'client/python/tests/on-cpython {it} "$TARGET_DIR"/packages/*.whl', python, PACKAGES
+                )
+                for it in ("3.10", "3.14")
+            ),
+        ),
         suite("packages/test", "tests/deploy/run --packages", DEPLOY, PACKAGES),
-        suite("containers", "tests/deploy/run-podman", also(DEPLOY, ".dockerignore")),
-        suite("kafka/clients", "tests/kafka/run", also(kafka, "bench/kafka", "tests/console")),
-        suite("kafka/suites", "tests/kafka/suites/run", kafka),
-        suite("kafka/programs", "tests/kafka/programs/run", also(kafka, "docs/KAFKA.md", "examples/from-kafka")),
-        suite("console", "tests/console/run", CONSOLE),
-        suite(
-            "wheel/file",
-            'python3 -m zipfile --list "$TARGET_DIR"/packages/*.whl | grep licenses/LICENSE-THIRD-PARTY;'
-            'client/python/tests/as-user "$TARGET_DIR"/packages/*.whl',
-            python,
-            PACKAGES,
-        ),
-        *(
-            suite(f"wheel/{it}", f'client/python/tests/on-cpython {it} "$TARGET_DIR"/packages/*.whl', python, PACKAGES)
-            for it in ("3.10", "3.14")
-        ),
         suite("wheel/git", "client/python/tests/as-user git -k 'test_flights or test_package'", committed),
         suite(
             "frameworks",

@@ -18,6 +18,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
@@ -25,6 +26,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from inputs import Inputs, digest, fingerprint
+
+# The next part starts only when a part of this lane has ended.
+MAIN = "main"
+# The parts of this lane have the lowest priority.
+BACKGROUND = "background"
 
 
 @dataclass(frozen=True)
@@ -38,8 +44,8 @@ class Part:
     needs: tuple["Part", ...] = ()
     # Patterns in the target folder. The part is due again if these files are changed or gone.
     outputs: tuple[str, ...] = ()
-    # Such parts run one at a time and at the lowest priority, beside the parts that follow them in the plan.
-    is_background: bool = False
+    # The parts of a lane run one at a time. Outside the main lane, they run beside the parts that follow them in the plan.
+    lane: str = MAIN
 
 
 def say(state: str, part: Part, remark: str = "") -> None:
@@ -95,7 +101,7 @@ class Run:
         self.records = records
         self.lock = lock
         self.results: dict[Part, Future[bool]] = {}
-        self.lanes = {is_background: ThreadPoolExecutor(1) for is_background in (False, True)}
+        self.lanes: defaultdict[str, ThreadPoolExecutor] = defaultdict(lambda: ThreadPoolExecutor(1))
         # Held to start a process or to record a pass, so that neither happens after `stop`.
         self.stopping = threading.RLock()
 
@@ -116,8 +122,8 @@ class Run:
     def start(self, part: Part) -> Future[bool]:
         if part not in self.results:
             needs = [self.start(need) for need in part.needs if not self.records.has_passed(need)]
-            self.results[part] = self.lanes[part.is_background].submit(self.check, part, needs)
-            if not part.is_background:
+            self.results[part] = self.lanes[part.lane].submit(self.check, part, needs)
+            if part.lane == MAIN:
                 self.results[part].result()
         return self.results[part]
 
@@ -150,7 +156,7 @@ class Run:
     def execute(self, part: Part, log: Path, progress: Path) -> tuple[int, str]:
         # The outer shell holds the lock as its standard input. So a part that outlives a killed runner keeps the next
         # run waiting, but a server that a part leaves behind does not.
-        command = ["sh", "-c", '"$@" </dev/null; exit', "sh", "nice", "-n", "19" if part.is_background else "0"]
+        command = ["sh", "-c", '"$@" </dev/null; exit', "sh", "nice", "-n", "19" if part.lane == BACKGROUND else "0"]
         command += ["bash", "-euo", "pipefail", "-c", part.command]
         variables = {**os.environ, "TARGET_DIR": str(self.records.target), "PROGRESS": str(progress)}
         began = time.monotonic()

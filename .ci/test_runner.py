@@ -13,7 +13,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 from inputs import Inputs, fingerprint
-from runner import Part
+from runner import BACKGROUND, Part
 
 WAIT = "touch target/waits; until [[ -e target/go ]]; do sleep 0.01; done"
 DEADLINE_S = 60
@@ -186,5 +186,11 @@ class Runs(Repository):
         self.expect([part("b")], "b")
 
     def test_background_part_runs_beside_later_ones_and_its_failure_counts(self) -> None:
-        background = Part("a", f"{WAIT}; echo a >>target/ran; false", Inputs(), is_background=True)
+        background = Part("a", f"{WAIT}; echo a >>target/ran; false", Inputs(), lane=BACKGROUND)
         self.expect([background, part("b", "touch target/go")], "b a", status=1)
+
+    def test_each_lane_keeps_its_order_and_waits_only_for_its_needs(self) -> None:
+        build = part("build")
+        first = Part("a", f"{WAIT}; echo a >>target/ran", Inputs(), (build,), lane="x")
+        plan = [first, replace(part("b"), lane="x"), replace(part("c", "touch target/go"), lane="y")]
+        self.expect(plan, "build c a b")
