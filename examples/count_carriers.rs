@@ -12,6 +12,8 @@
 //! highest offset and skips redelivered records below it. The committed offset only says where to read from,
 //! and may lag. Even a disconnected worker that keeps counting does no harm: its counts are correct up to
 //! the offset stored with them.
+//!
+//! This needs each partition's records to be counted in order. With `Consumer::run`, that takes `OrderBy::Partition`.
 
 use std::collections::BTreeMap;
 use std::io::BufReader;

@@ -1,5 +1,8 @@
 //! Stores results and offsets in one transaction of a database, and continues there after a restart.
 //!
+//! Each batch is stored before the next one is read. If a partition's records were stored out of order, as `Consumer::run`
+//! does without `OrderBy::Partition`, the stored offset would pass records that are not stored.
+//!
 //! ```sh
 //! qute topic create orders
 //! cargo run --example offsets_in_database

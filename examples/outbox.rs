@@ -7,11 +7,18 @@
 //!
 //! With `QUTE_BOOTSTRAP` it uses that cluster, else a broker of its own.
 //!
-//! The store (here a file; in a shop the table that the order's own transaction writes to) numbers its
-//! entries. The relay writes each entry with its number in a header, an entry's partition by its key, the
-//! next one of a partition only after the one before is acknowledged. So the numbers of a partition rise, and
-//! the last one *is* the relay's position: it keeps none of its own, and a relay that starts reads it back
-//! from the topic. So the topic's retention has to keep the last record of each partition.
+//! The store, here a file, numbers its entries. The relay writes each entry with its number in a header, an entry's
+//! partition by its key, the next one of a partition only after the one before is acknowledged. So the numbers of a
+//! partition rise, and the last one *is* the relay's position: it keeps none of its own, and a relay that starts reads it
+//! back from the topic.
+//!
+//! The relay is right only under these conditions:
+//!
+//! - **Entries become visible in the order of their numbers.** An entry that appears after a higher one of its partition
+//!   was written is never sent, and nothing reports that. A `bigserial` or `AUTO_INCREMENT` column breaks this, because its
+//!   numbers are drawn before the commit. Take them from a counter row that the same transaction updates.
+//! - The topic's retention keeps the last record of each partition. Otherwise the relay fails at each start.
+//! - The topic never grows and has the default partitioner, since the relay computes the partitions itself.
 //!
 //! Each write is a conditional append at the offset after that record. If a dead relay's write lands late, or two
 //! relays run at once, only one of the writes gets the offset, so no entry is stored twice.

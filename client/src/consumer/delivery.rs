@@ -311,6 +311,8 @@ impl Batch {
     }
 
     /// Returns the next offset of each partition, for programs that store it together with their results.
+    ///
+    /// Store batches in the order in which they came, or these offsets can pass records that are not stored.
     #[must_use]
     pub fn next_offsets(&self) -> BTreeMap<TopicPartition, u64> {
         let mut next = BTreeMap::new();

@@ -41,7 +41,7 @@ pub struct RunPolicy {
 pub enum OrderBy {
     /// Those with the same key. A record without a key waits for no other.
     Key,
-    /// Those of the same partition.
+    /// Those of the same partition. A handler needs this if it stores offsets and skips the records below them.
     Partition,
     /// No order.
     None,
