@@ -107,7 +107,7 @@ impl Unsettled {
             parts.push("has no leader".to_owned());
         }
         if !self.behind.is_empty() {
-            parts.push(format!("not in step: {}", self.behind.join(", ")));
+            parts.push(format!("not in sync: {}", self.behind.join(", ")));
         }
         for copy in &self.copies {
             parts.push(format!(
@@ -191,7 +191,7 @@ impl Cluster {
         match counts.is_empty() {
             // Only the controller knows, and its knowledge is some seconds old.
             true if !self.ready => "unknown".to_owned(),
-            true => "all in step".to_owned(),
+            true => "all in sync".to_owned(),
             false if self.ready && count(|it| !it.behind.is_empty()) > 0 => {
                 format!(
                     "{} some seconds ago; all brokers are ready now",

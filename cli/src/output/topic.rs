@@ -135,7 +135,7 @@ impl Report for Topic {
                 let state = replica.state.as_deref().filter(|state| *state != "alive");
                 let is_behind =
                     state.is_none() && learner.is_none() && replica.in_step == Some(false);
-                let behind = is_behind.then_some("not in step");
+                let behind = is_behind.then_some("not in sync");
                 let notes = learner.into_iter().chain(state).chain(behind);
                 let notes: Vec<&str> = notes.collect();
                 match notes.is_empty() {

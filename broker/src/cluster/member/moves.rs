@@ -35,7 +35,7 @@ use crate::replicas::Replicas;
 
 /// How often the partitions are looked at that do not have the replicas that they shall have.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
-/// A learner is in step if it has all entries that were committed so long ago.
+/// A learner is in sync if it has all entries that were committed so long ago.
 const IN_STEP_WITHIN: Duration = Duration::from_secs(1);
 const STEP_DEADLINE: Duration = Duration::from_secs(5);
 /// Partitions whose members this broker changes at the same time.

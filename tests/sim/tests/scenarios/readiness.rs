@@ -88,7 +88,7 @@ fn s30_new_broker_at_another_address_is_not_ready_until_it_has_taken_over() -> R
             let text = output.text();
             ensure!(output.code == Some(1), "{text}");
             ensure!(
-                text.contains("not ready") && !text.contains("all in step"),
+                text.contains("not ready") && !text.contains("all in sync"),
                 "{text}"
             );
         }
