@@ -287,7 +287,8 @@
 //! # Types
 //!
 //! Handles are `Send + Sync`, and cheap to clone unless they are streams or sinks. Foreign types in
-//! public signatures are `bytes::Bytes` and the traits of `futures`; errors have none.
+//! public signatures are `bytes::Bytes`, the traits of `futures` and `serde`, and OpenTelemetry's `Context` and
+//! `SdkTracerProvider` in the module `otel`; errors have none.
 
 #![warn(missing_docs)]
 #![cfg_attr(

@@ -25,6 +25,9 @@ impl Client {
     /// call timeout. Order is not kept for records whose partition a program or a transform chooses, nor by clients of
     /// releases below feature level 4.
     ///
+    /// A change of the source's leader begins the pause again. While a source has no leader, its moved keys wait, and the topic
+    /// cannot grow in order again. A producer whose delivery timeout is shorter than the pause gets `NotWritten` for moved keys.
+    ///
     /// # Errors
     /// Those of [`Client::add_partitions`]; [`ErrorKind::Invalid`] below feature level 4, and if the topic names another
     /// `partitioner` than `ranges`. After a [`ErrorKind::Timeout`] the cluster goes on by itself.

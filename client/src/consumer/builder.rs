@@ -45,6 +45,9 @@ const COMMIT_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 /// What to do if the next offset of a partition is out of range: deleted, or beyond the end. It also applies if a
 /// partition has lost records that were read, as in a forced recovery.
+///
+/// After such a loss, acknowledgements of records from the new position on return false, and a consumer with an end looks
+/// that end up again. The program is not told if it had not received any of the lost records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum OutOfRange {
@@ -123,6 +126,10 @@ impl ConsumerBuilder {
 
     /// Sets where reading starts; the default is [`Position::Start`]. A committed offset takes precedence. Partitions that
     /// are added later begin at `Start`; in a group, also those added while no member ran.
+    ///
+    /// A member resolves `End`, `Tail` and `Time` once it has the partition, which can be after [`Self::open`] has returned,
+    /// and commits the offset at once. If it crashes before that commit, the next member resolves the position again. After
+    /// a reset, the partitions above the highest one with a committed offset count as added.
     #[doc(
         alias = "earliest",
         alias = "latest",
@@ -144,6 +151,9 @@ impl ConsumerBuilder {
     /// are added later are then not read. In a group, the stream ends once this member has received and read all its
     /// partitions. If another member has unread records, this one waits until that member proves alive, or takes over its
     /// partitions when its session expires.
+    ///
+    /// A member counts as alive once it commits, or has outlived its session timeout by 5 s. With `End` or `Tail`, a group lets
+    /// a [growth](Client::grow_topic) in progress complete before it joins.
     #[doc(alias = "eof")]
     pub fn until(mut self, end: Position) -> Self {
         self.until = Some(end);
@@ -222,6 +232,15 @@ impl ConsumerBuilder {
     ///
     /// Switch it off if order does not matter, or if the program pauses a partition or withholds its acknowledgements until
     /// another one has delivered.
+    ///
+    /// A reader does not wait for a source that it does not read, and waits again after a seek back in the source. A member
+    /// checks the committed offset whenever it claims the added partition, so it can wait again after a reset.
+    ///
+    /// No consumer waits for records that are deleted or lost, that its start skips, or that lie beyond its end. If another
+    /// member has such a source and does not commit, the wait ends within about 30 s.
+    ///
+    /// [`Client::add_partitions`] sets no barrier. After it, only a reader whose [end](Self::until) is `End`, `Tail` or a past
+    /// time waits: it reads the sources first, unless they are paused or fail.
     pub fn keep_key_order(mut self, keep: bool) -> Self {
         self.keeps_key_order = keep;
         self
@@ -239,6 +258,9 @@ impl ConsumerBuilder {
     /// In a group, every record must be acknowledged: one that is dropped without [`crate::Delivery::ack`] is redelivered,
     /// and unacknowledged records count towards [`Self::buffer_bytes`]. Without a group, each record is delivered once, and
     /// acknowledgements do nothing.
+    ///
+    /// A commit lists the acknowledged ranges above the lowest unacknowledged record, up to 3 KiB for each partition. Records
+    /// in further ranges are redelivered after a restart.
     #[doc(alias = "group_id", alias = "durable")]
     pub fn group(mut self, name: impl Name) -> Self {
         (self.group, self.is_queue) = (Some(name.into_name()), false);
@@ -280,6 +302,7 @@ impl ConsumerBuilder {
 
     /// Makes this a static member. A successor with the same name gets the same partitions if it joins within the session
     /// timeout; it waits while the name is in use.
+    /// After a crash, that lasts until the old session has expired, because the former process could be alive.
     #[doc(alias = "group_instance_id")]
     pub fn instance(mut self, name: impl Name) -> Self {
         self.instance = name.into_name();
@@ -293,7 +316,11 @@ impl ConsumerBuilder {
     }
 
     /// Limits how long the member may be out of contact before others get its partitions. The default is 10 s, and the
-    /// cluster has bounds for it. Heartbeats do not depend on the program, so a slow handler never ends the membership.
+    /// cluster has bounds for it.
+    ///
+    /// Heartbeats do not depend on polling, so a handler that awaits something slow does not end the membership. But they are
+    /// tasks on the client's runtime, and handlers that block its threads can starve them. Move such work to
+    /// `tokio::task::spawn_blocking`, or create the client in a runtime of its own.
     #[doc(alias = "max_poll_interval")]
     pub fn session_timeout(mut self, timeout: Duration) -> Self {
         self.session_timeout = capped(timeout);

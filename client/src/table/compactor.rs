@@ -39,6 +39,9 @@ pub use pool::{Pool, Round};
 /// the retained records, and a [`Table`](super::Table) still has every key.
 ///
 /// Any number of compactors may run, and be killed at any moment. Interceptors do not see their records.
+///
+/// The snapshot topic is created with the table's `replicas`, `batch_bytes`, `segment_bytes` and `segment_ms`. Without the last
+/// two it gets 16 MiB and 10 s, and with `history_ms` always 10 s. A table is not compacted while its restore is unfinished.
 #[derive(Debug, Clone)]
 #[must_use = "a compactor does nothing until `compact` is called"]
 pub struct Compactor {
@@ -111,6 +114,9 @@ impl Client {
 impl Compactor {
     /// Limits the memory of a call, apart from the batches that it decodes. A table can have any size: with less memory, it is
     /// read more often. The default is 256 MiB, and less than 16 MiB counts as that.
+    ///
+    /// A round reads the last snapshot and the new records twice, and with the default once more for every further eight million
+    /// changed keys.
     pub fn bytes_max(self, bytes: usize) -> Self {
         self.bytes_max_exactly(bytes.max(Settings::BYTES_MIN))
     }

@@ -110,6 +110,10 @@ impl TableBuilder {
 /// A task follows the topic until the last clone of the table is dropped. Reads do not wait for the network. They fail while
 /// the table cannot follow: see [`Self::error`]. The client's interceptors see its records, and a record that they skip deletes
 /// its key.
+///
+/// If retention deletes records that the table has not read yet, or the log has lost the last batch that it has read, the table
+/// loads that partition again, and serves the old contents meanwhile. It notices a loss when it reconnects, by the broker time
+/// and the checksum of that batch, and [`Self::caught_up`] waits for this check.
 #[derive(Clone)]
 pub struct Table {
     follower: Arc<Follower>,

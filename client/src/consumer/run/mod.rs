@@ -98,6 +98,8 @@ impl Consumer {
     /// A handler with shared state is `async fn charge(self: Arc<Self>, order: ConsumedRecord)`, passed as
     /// `move |order| billing.clone().charge(order)`. A closure that uses `?` ends in `Ok::<_, HandlerError>(())`.
     ///
+    /// A handler must not block its thread, or the member can [lose its session](crate::ConsumerBuilder::session_timeout).
+    ///
     /// # Errors
     /// [`crate::ErrorKind::Invalid`] without a group, [`crate::ErrorKind::NotFound`] if the dead-letter topic does not
     /// exist, [`crate::ErrorKind::HandlerFailed`] if a record fails permanently and none is set, the error of a dead letter
@@ -141,6 +143,8 @@ impl Consumer {
     ///
     /// Concurrent batches have no key in common. If a batch fails permanently, its records are handled one by one, so only
     /// those that fail alone become dead letters. In a queue, a record is also handled alone from its third attempt on.
+    ///
+    /// If two batches have more than 4,096 records, a partition pauses only once that many records wait.
     ///
     /// # Errors
     /// As [`Self::run`].
