@@ -51,7 +51,7 @@ def test_three_brokers_by_hand(boot):
     host.sh(*BLOCKS["WORK-CLI#Queues and transforms from the shell"])
     assert sorted(host.sh("qute consume shouted -e").split()) == ["FIVE", "ONE", "THREE", "TWO", "TWO"]
     assert host.sh(*BLOCKS["TABLES#From the shell"]).endswith("coffee\t3.00\ntea\t2.70\n2.70\n")
-    assert host.sh(*BLOCKS["GROWING#Adding partitions"]).endswith("packed\nshipped\n")
+    assert host.sh(*BLOCKS["CLIENT#Adding partitions"]).endswith("packed\nshipped\n")
     host.write("orders.txt", "customer-7:paid\n")
     host.sh(*BLOCKS["UPGRADING#Keys"])
     transfer, record = BLOCKS["MIRRORING#Export and import"]
