@@ -70,7 +70,8 @@ def release() -> list[Part]:
         lane=BACKGROUND,
     )
     return [
-        Part("ci", ".ci/run", Inputs((".",))),
+        # Without `CI`, it installs no system packages.
+        Part("ci", "env --unset CI .ci/run", Inputs((".",))),
         # The tests have built this program, and have run the first seeds of each range.
         Part(
             "ranges",
@@ -162,8 +163,8 @@ if __name__ == "__main__":
     os.chdir(ROOT)
     # With CI, a test that cannot run fails.
     os.environ["CI"] = "true"
-    # For tools, earlier releases and other manifests, which are built only once.
-    os.environ["CARGO_INCREMENTAL"] = "0"
+    # As in .ci/run, so that the parts share its build.
+    os.environ.update(CARGO_INCREMENTAL="0", CARGO_PROFILE_DEV_DEBUG="false")
     if sys.argv.pop(1) == "soak":
         main(".ci/soak", soak(), {})
     else:

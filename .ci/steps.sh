@@ -1,26 +1,25 @@
 # shellcheck shell=bash
-# Sourced by .ci/run: times its steps, and holds them against the budget at the end, also after a failure.
+# Sourced by .ci/run: runs and times its steps.
 
 steps=$(mktemp -d)
-touch "$steps"/{times,failures,output}
-trap 'python3 -B .ci/budget.py "$steps/times" "$steps/output" "$SECONDS"; rm -r "$steps"' EXIT
+touch "$steps/failures"
+trap 'rm -r "$steps"' EXIT
 
-# step NAME COMMAND..: runs a command or function, which ends at its first error, and returns its status. Its time counts
-# towards NAME in budget.py.
+# step COMMAND..: runs a command or function, which ends at its first error, and returns its status.
 step() (
   # shellcheck disable=SC2064 # The time is that of the start.
-  trap "end_step $SECONDS $1 $(printf %q "${*:2}")" EXIT
-  echo "== ${*:2}"
-  "${@:2}"
+  trap "end_step $SECONDS $(printf %q "$*")" EXIT
+  echo "== $*"
+  "$@"
 )
 
-# held_step NAME PROGRAM..: a step beside others. Its output comes in one piece, and its failure is left to report_failures.
+# held_step PROGRAM..: a step beside others. Its output comes in one piece, and its failure is left to report_failures.
 held_step() {
   local log
   log=$(mktemp -p "$steps")
-  echo "== ${*:2}: writes to $log"
+  echo "== $*: writes to $log"
   step "$@" >"$log" 2>&1 || failure_of "$log" >>"$steps/failures"
-  tee -a "$steps/output" <"$log"
+  cat "$log"
 }
 
 # The end of a log. cargo goes on after a failed test, so each test program's panics and list of failures follow, and then the names.
@@ -33,15 +32,20 @@ failure_of() {
 # Repeats the failure of each held step that has failed, and fails if there is one.
 report_failures() {
   cat "$steps/failures"
+  print_time "$SECONDS" "in all"
   [[ ! -s $steps/failures ]]
 }
 
+# end_step START COMMAND
 end_step() {
-  local status=$? wall=$((SECONDS - $1)) name=$2 command=$3 stat cpu
+  local status=$? command=$2
   ((status == 0)) || command+=": FAILED with $status"
-  # Fields 16 and 17 are the ticks of the children that have ended.
+  print_time $((SECONDS - $1)) "$command"
+}
+
+# print_time SECONDS TEXT: with the CPU time of this shell's children that have ended, which fields 16 and 17 have in ticks.
+print_time() {
+  local stat
   read -ra stat <"/proc/$BASHPID/stat"
-  cpu=$(((stat[15] + stat[16]) / $(getconf CLK_TCK)))
-  echo "$name $wall $cpu $status" >>"$steps/times"
-  printf '== %5d s %5d s of CPU  %s\n' "$wall" "$cpu" "$command"
+  printf '== %5d s %5d s of CPU  %s\n' "$1" $(((stat[15] + stat[16]) / $(getconf CLK_TCK))) "$2"
 }

@@ -77,7 +77,7 @@ class Hashes(Repository):
 
     def test_only_variables_that_change_results_count(self) -> None:
         before = fingerprint(Inputs())
-        for name, counts in ("RUSTFLAGS", True), ("TEST_QUTE_DEADLINE", True), ("TERM", False):
+        for name, counts in ("RUSTFLAGS", True), ("TEST_QUTE_FULL", True), ("TERM", False):
             with patch.dict(os.environ, {name: "1"}):
                 self.assertEqual(fingerprint(Inputs()) != before, counts, name)
 
