@@ -1,4 +1,4 @@
-//! The most that a disk takes of synced appends, without any server. `bench/peers` includes this file, too.
+//! The most that a disk takes of synced appends, without any server.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;

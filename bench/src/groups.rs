@@ -1,9 +1,8 @@
-//! What consumer groups cost their coordinators: many groups at once, and commits as fast as they go.
+//! What consumer groups cost their coordinators when there are many at once.
 //!
 //! Members speak raw gRPC (`qute_e2e::member`): what is measured are the brokers. Each has a group of its
 //! own, and groups spread over the partitions of `__groups` by their names.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -13,7 +12,7 @@ use qute_e2e::cluster::Cluster;
 use qute_e2e::fleet::{self, Fleet};
 use qute_e2e::member::Coordinators;
 use qute_e2e::{procfs, wait};
-use qute_load::latency::{Latencies, as_millis, rounded};
+use qute_load::latency::{as_millis, rounded};
 use qute_proto::v1::TopicSubscription;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
@@ -43,23 +42,6 @@ pub struct GroupsArgs {
     /// How long to watch the members' heartbeats
     #[arg(long, value_parser = humantime::parse_duration, default_value = "20s")]
     pub watch: Duration,
-}
-
-/// Commits as fast as they go.
-#[derive(Args, Clone, Debug)]
-pub struct CommitsArgs {
-    /// Brokers
-    #[arg(long, default_value_t = 3)]
-    pub brokers: usize,
-    /// Members that commit, one commit in flight each
-    #[arg(long, default_value_t = 64)]
-    pub concurrency: usize,
-    /// Partitions in each commit
-    #[arg(long, default_value_t = 6)]
-    pub partitions: u32,
-    /// Duration
-    #[arg(long, value_parser = humantime::parse_duration, default_value = "10s")]
-    pub duration: Duration,
 }
 
 /// A cluster with the topic that all groups read.
@@ -195,54 +177,4 @@ fn live(
     let lost = fleet.ended();
     ensure!(lost == 0, "{lost} sessions have ended");
     Ok(json!({ "session_timeout_ms": SESSION_TIMEOUT_MS, "cpu_percent_of_a_core": cpu }))
-}
-
-/// Members that commit all the time.
-///
-/// # Errors
-/// When the cluster misbehaves or a commit is refused.
-pub fn commits(args: &CommitsArgs) -> Result<Value> {
-    let (cluster, runtime, topic) = prepare(args.brokers, args.partitions)?;
-    let address = any(&cluster)?;
-    let (latencies, elapsed) = runtime.block_on(async {
-        let coordinators = Coordinators::connect(&address).await?;
-        let members = args.concurrency;
-        let fleet = Fleet::join(&coordinators, &topic, members, SESSION_TIMEOUT_MS).await?;
-        let fleet = Arc::new(fleet);
-        let begun = Instant::now();
-        let end = begun + args.duration;
-        let mut tasks = Vec::new();
-        for number in 0..args.concurrency {
-            let (fleet, coordinators) = (Arc::clone(&fleet), coordinators.clone());
-            tasks.push(tokio::spawn(async move {
-                let mut latencies = Latencies::new()?;
-                let mut offset = 0;
-                while Instant::now() < end {
-                    offset += 1;
-                    let begun = Instant::now();
-                    fleet.commit_one(&coordinators, number, offset).await?;
-                    latencies.record(begun.elapsed());
-                }
-                anyhow::Ok(latencies)
-            }));
-        }
-        let mut all = Latencies::new()?;
-        for task in tasks {
-            all.add(&task.await??)?;
-        }
-        anyhow::Ok((all, begun.elapsed()))
-    })?;
-    #[allow(clippy::cast_precision_loss, reason = "a figure for people")]
-    let per_second = latencies.count() as f64 / elapsed.as_secs_f64();
-    let report = json!({
-        "bench": "commits",
-        "brokers": args.brokers,
-        "concurrency": args.concurrency,
-        "partitions": args.partitions,
-        "commits_per_second": rounded(per_second),
-        "offsets_per_second": rounded(per_second * f64::from(args.partitions)),
-        "latency_ms": latencies.to_json(),
-    });
-    cluster.stop()?;
-    Ok(report)
 }

@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::client::{AcknowledgingBroker, SendMode, Source, TOPIC, write};
+use crate::client::{AcknowledgingBroker, Source, TOPIC, write};
 
 const BATCH_BYTES: usize = 88 << 10;
 /// Long enough for a batch to fill up, also under callgrind.
@@ -120,9 +120,9 @@ fn client_produce(record_bytes: usize, records: u32) -> Result<u32> {
     let broker = AcknowledgingBroker::start(TOPIC, 6, Vec::new())?;
     let client = runtime.block_on(Client::connect(&broker.address()))?;
     let producer = runtime.block_on(async { producer(&client) })?;
-    let mut source = Source::new(record_bytes, true);
-    runtime.block_on(write(&producer, SendMode::Keyed, &mut source, records / 10))?;
-    counted(|| runtime.block_on(write(&producer, SendMode::Keyed, &mut source, records)))?;
+    let mut source = Source::new(record_bytes);
+    runtime.block_on(write(&producer, &mut source, records / 10))?;
+    counted(|| runtime.block_on(write(&producer, &mut source, records)))?;
     Ok(records)
 }
 
@@ -247,9 +247,9 @@ impl Brokers {
     fn write(&self, producer: &Producer, batches: u32) -> Result<()> {
         let producer = producer.clone();
         self.serve(async move {
-            let mut source = Source::new(1024, true);
+            let mut source = Source::new(1024);
             for _ in 0..batches {
-                write(&producer, SendMode::Keyed, &mut source, BATCH_RECORDS).await?;
+                write(&producer, &mut source, BATCH_RECORDS).await?;
             }
             Ok(())
         })

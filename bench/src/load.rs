@@ -123,19 +123,10 @@ pub async fn prepare(config: ClientConfig, args: &LoadArgs) -> Result<()> {
     open(config, args).await.map(drop)
 }
 
-/// Writes records and waits for their acknowledgements.
-///
-/// # Errors
-/// When the cluster can't be reached; refused records are counted.
-pub async fn produce(config: ClientConfig, args: &LoadArgs) -> Result<Value> {
-    prepare(config.clone(), args).await?;
-    produce_through(config, args, NonZeroUsize::MIN).await
-}
-
 /// Writes to an existing topic, with the producers spread over so many clients.
 ///
 /// # Errors
-/// As [`produce`].
+/// When the cluster can't be reached; refused records are counted.
 pub async fn produce_through(
     config: ClientConfig,
     args: &LoadArgs,
