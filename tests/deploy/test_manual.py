@@ -48,7 +48,7 @@ def test_three_brokers_by_hand(boot):
     host.sh("qute topic create orders --partitions 3; qute topic create orders-copy")
     host.sh(*BLOCKS["CLI#Settings of topics"])
     host.sh(*BLOCKS["CLI#Shell completion and manual pages"])
-    host.sh(*BLOCKS["WORK-CLI#Queues and transforms from the shell"])
+    host.sh(*BLOCKS["WORK#From the shell"])
     assert sorted(host.sh("qute consume shouted -e").split()) == ["FIVE", "ONE", "THREE", "TWO", "TWO"]
     assert host.sh(*BLOCKS["TABLES#From the shell"]).endswith("coffee\t3.00\ntea\t2.70\n2.70\n")
     assert host.sh(*BLOCKS["CLIENT#Adding partitions"]).endswith("packed\nshipped\n")

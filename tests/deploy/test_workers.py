@@ -9,7 +9,7 @@ def test_worker_as_a_service_and_as_process_1(boot):
     host.sh("systemd-analyze verify --man=no qute-work@mails.service; systemctl start qute-broker")
     host.write("/usr/local/bin/send-mail", "#!/bin/sh\ntouch began; until [ -e go ]; do sleep 0.1; done; cat > sent\n")
     host.sh("chmod 755 /usr/local/bin/send-mail")
-    host.sh(*BLOCKS["WORK-CLI#As a service"])
+    host.sh(*BLOCKS["WORK#As a service"])
 
     def show(name):
         return host.sh(f"systemctl show qute-work@mails --value --property {name}").strip()

@@ -3,6 +3,10 @@
 Settings have to reach the handlers. A database session must not, or one job's rollback undoes the work of the others.
 Libraries expect tasks to share the objects in their variables, and threads to have their own. But released
 programs, which have no hook, also hand their settings and pools to threads that way.
+
+So no handler inherits a session, which is any object with `rollback`, and a task inherits all other objects. A thread
+inherits immutable values. Without a hook, it also inherits other objects, unless they have a session as an item or an
+attribute. Without a hook, each job of a Flask application gets a new application context.
 """
 
 import decimal

@@ -10,6 +10,9 @@
 //! At most two calls are under way: an exchange, which is repeated until it has an answer, and one that waits for work.
 //! Each response lists everything that the member holds, so a lost one does no harm.
 //!
+//! Brokers do not read due times, so workers return each delayed job with its time. While a worker scans a burst of such jobs,
+//! it holds up to 1,024 more jobs than it has slots.
+//!
 //! | file | owns |
 //! | --- | --- |
 //! | `reader.rs` | which offsets are fetched, and what follows a failure |

@@ -4,6 +4,14 @@
 //! the mark are stored. A batch moves the mark by compare-and-set. No fencing is needed, because a former holder of the
 //! input can only store what is missing. After a loss of inputs or results, a new lane takes over as a new holder would (S38).
 //!
+//! | loss | what follows |
+//! | --- | --- |
+//! | inputs | The inputs below the fork are finished, and those from the fork on get a new writer, which has no marks. |
+//! | inputs and the commits that cover them | After each recovery, all marks of an output topic are read before its next result. A mark that covers a new input leads to a new writer, even with `OutOfRange::Fail`. |
+//! | results | Their inputs are handled again, back to the writer's first input or the last change of the plan. A later holder notices the loss only where the marks fit into the commit. |
+//!
+//! So that a later holder can notice lost inputs, results wait until a commit has the fingerprint of their inputs.
+//!
 //! | file | owns |
 //! | --- | --- |
 //! | `mod.rs` | the [`Outlet`]: the calls for all inputs, and their pace |

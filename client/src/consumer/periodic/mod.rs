@@ -2,6 +2,10 @@
 //!
 //! No worker leads. Each one asks the coordinator for the time, and tries to store what is due.
 //!
+//! Each tick has the record and the `catch_up` of the worker that stores it. Ticks are stored while the queue is paused, and
+//! wait while partition 0 is offline. If the last worker ends while it stores a tick, the status shows the previous tick until
+//! a worker runs again, but the tick is not repeated.
+//!
 //! | what | is kept |
 //! | --- | --- |
 //! | the last stored tick | as a writer's mark in partition 0, which the tick's own batch moves (S32), and which outlasts retention |
