@@ -65,12 +65,12 @@ def test_three_brokers_by_hand(boot):
 
     host.sh(STOP_BROKERS)
     host.sh("rm -rf /var/lib/qute; mv b0 /var/lib/qute")
-    host.sh("".join(BLOCKS["OPERATIONS#When most replicas are lost for good"]))
+    host.sh("".join(BLOCKS["RECOVERY#When most replicas are lost for good"]))
     host.start("qute-broker --name b0 --data-dir /var/lib/qute 2>> b0.log")
     host.until("echo again | qute produce orders")
 
     host.sh(STOP_BROKERS)
-    assert "orders/0" in host.sh(*BLOCKS["OPERATIONS#Restoring from snapshots"])
+    assert "orders/0" in host.sh(*BLOCKS["RECOVERY#Restoring from snapshots"])
     host.start("qute-broker --name b0 --data-dir /var/lib/qute 2>> b0.log")
     host.until("qute consume orders -o start -e | grep again")
 
@@ -125,5 +125,5 @@ def test_restoring_a_lost_cluster(boot):
     host.sh(STOP_BROKERS)
     host.start("qute-broker --data-dir new 2> new.log")
     host.until("qute cluster info")
-    host.sh(BLOCKS["OPERATIONS#Restoring a lost cluster"][0].replace("/var/backups/qute", "archive"))
+    host.sh(BLOCKS["RECOVERY#Restoring a lost cluster"][0].replace("/var/backups/qute", "archive"))
     assert host.sh("qute consume orders -g billing -e").split() == ["2", "3"]
