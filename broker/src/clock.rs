@@ -1,4 +1,4 @@
-//! Cluster time: the clock by which records are stamped, and by which old data are deleted.
+//! Cluster time: the clock by which records are stamped, and by which old data are deleted (S19).
 //!
 //! A stamp that is too early and a present that is too late both delete data early. So doubt makes stamps later, and the
 //! present earlier (S29):

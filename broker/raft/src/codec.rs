@@ -1,4 +1,4 @@
-//! openraft messages <-> `qute_proto::internal` messages.
+//! openraft messages <-> `qute_proto::internal` messages. Entries travel with their content checksum (S3).
 //!
 //! Nothing read here panics or allocates more than the bytes justify: a message that makes no
 //! sense is a [`DecodeError`]. Batches are shared, not copied (see [`own`]).

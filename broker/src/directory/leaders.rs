@@ -1,4 +1,4 @@
-//! The newest known leader of each partition.
+//! The newest known leader of each partition (S28).
 //!
 //! The replicas of this broker report the leader of their Raft group, and other brokers send hints about the
 //! groups that they lead themselves. The newest term counts, so hints may arrive late, twice or in any order.

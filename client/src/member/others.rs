@@ -1,4 +1,4 @@
-//! Holds back the end of a member's stream while a crashed member may have unread records.
+//! Holds back the end of a member's stream while a crashed member may have unread records (S27).
 //!
 //! A crashed member keeps its partitions until its session expires. So a member that has read its own partitions polls
 //! the description of the group, until each other member

@@ -1,4 +1,4 @@
-//! What a group has to store, and which acknowledgements it has not stored.
+//! What a group has to store, and which acknowledgements it has not stored (S27).
 //!
 //! An acknowledgement that is not stored is in its partition, in the final commit of a release, or lost with its claim.
 //! `commit` and `close` wait for the first two. `commit` reports each loss, and `close` one that the program has not read on

@@ -1,4 +1,4 @@
-//! Holds an added partition back until the older records of its keys are done.
+//! Holds an added partition back until the older records of its keys are done (S36).
 //!
 //! ```text
 //!  partition 0   a b c a b c | a a a        | is a barrier

@@ -1,5 +1,5 @@
 //! The batches of one partition between queue and result: their sequences, which ones are in flight, and what a
-//! refusal or a broken stream means for each.
+//! refusal or a broken stream means for each (S11).
 //!
 //! Pure: no clock and no network. The writer (`writer.rs`) does what this decides.
 //!

@@ -1,4 +1,4 @@
-//! A group as a queue. [`Queue`] has the rules; this connects them with members, claims and committed offsets.
+//! A group as a queue (S33). [`Queue`] has the rules; this connects them with members, claims and committed offsets.
 //!
 //! The committed offset of a partition is its lowest unfinished one. A partition has a lane in the queue only while it
 //! has a committed offset.

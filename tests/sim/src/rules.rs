@@ -1,5 +1,18 @@
 //! Checks Raft's invariants and the safety rules at each step of each replica, so that a breach shows without the second
 //! accident that would make it lose a record.
+//!
+//! | step | property |
+//! | --- | --- |
+//! | opening | The last synced vote and all acknowledged entries are there, and no truncated entry is. |
+//! | vote | There is one vote and one leader for each term. |
+//! | append | A term and an index name one entry, and a restarted leader has a new term. |
+//! | apply | A majority has synced the entry. All replicas apply the same one and have the same state, and time never falls. |
+//! | end offset, heartbeat of a group | A majority has heard the leader since the call, and the leader has all earlier commits. |
+//! | deletion | The replica is no voter, and never becomes one again. |
+//! | `/readyz` | Each voter has had a leader since it was opened. |
+//!
+//! At an opening, a flipped bit excuses the last flush batch, and other damage excuses everything. After a forced recovery,
+//! a partition's majorities and deletions are judged again once a new leader has committed its voters.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

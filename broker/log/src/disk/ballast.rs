@@ -1,4 +1,4 @@
-//! The ballast: a file without content that keeps space from other programs.
+//! The ballast: a file without content that keeps space from other programs (S4).
 //!
 //! The disk reserve protects against records only. If another program fills the file system, the broker still has to write in
 //! order to start, elect and delete. Such a step shrinks the ballast by what it needs, so that the rest is there for the next

@@ -1,4 +1,4 @@
-//! A log as callers see it, in memory: what was appended counts, synced or not.
+//! A log as callers see it, in memory: what was appended counts, synced or not. Its times never fall (S19).
 //!
 //! Guarded by the log's `state` lock, which is held for moments only and never across file access.
 

@@ -1,4 +1,4 @@
-//! Writes the frames of one log into its segments.
+//! Writes the frames of one log into its segments (S5).
 //!
 //! The frames between two syncs are a flush batch and carry its number. The next flush batch begins
 //! only after the sync (S2). A new segment and a truncation end the flush batch, too.

@@ -1,4 +1,4 @@
-//! Gets a leader elected. The voters take turns, the preferred leader first.
+//! Gets a leader elected (S15). The voters take turns, the preferred leader first.
 //!
 //! ```text
 //!   give up the lease --> wait for the voters in front --> permit --> election --> a leader

@@ -1,5 +1,5 @@
 //! Purges the logs of commands (`__cluster`, `__groups`): once checkpoints cover them, nobody needs the
-//! entries but followers that lag a little.
+//! entries but followers that lag a little (S17).
 //!
 //! One task for each such replica, leader or not; it ends with the replica's state machine. Each
 //! time a checkpoint has been saved:

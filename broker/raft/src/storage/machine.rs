@@ -1,4 +1,4 @@
-//! `RaftStateMachine` over [`StateMachine`]: apply, checkpoints, snapshots at the log start.
+//! `RaftStateMachine` over [`StateMachine`]: apply, checkpoints, snapshots at the log start (S17).
 //!
 //! The state is in memory. It is checkpointed where segments roll (a log of commands: whenever about
 //! as much of it has been applied as a checkpoint has bytes, see [`LogUse`]), rebuilt at start from the

@@ -1,4 +1,4 @@
-//! Counts majorities. While the voters are being changed, a quorum is a majority of every voter set.
+//! Counts majorities (S14). While the voters are being changed, a quorum is a majority of every voter set.
 
 use std::collections::{BTreeMap, BTreeSet};
 

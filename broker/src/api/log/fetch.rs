@@ -1,4 +1,4 @@
-//! One fetch stream: subscriptions and byte credit in, committed batches out.
+//! One fetch stream: subscriptions and byte credit in, committed batches out (S18).
 //!
 //! One task per stream, none per subscription:
 //!

@@ -1,4 +1,4 @@
-//! Appends the live records of an input as a snapshot, or those that an unfinished one lacks.
+//! Appends the live records of an input as a snapshot, or those that an unfinished one lacks (S37).
 //!
 //! S38: passes fit together only if they have read the same history. So the log has to show a record from before the first
 //! pass again: before the first batch is appended, and before the last one, which makes the snapshot count.

@@ -10,6 +10,18 @@
 //! | `retention.rs`, `losses.rs` | which records may be deleted, and which ones a forced recovery has lost |
 //! | `offsets.rs` | what a group owes after its resets |
 //! | `sessions.rs` | when a program was frozen, or may have lost its session |
+//!
+//! | cause | what it excuses |
+//! | --- | --- |
+//! | a reset or a deletion of a group | commits that go back to its offset during the call, and repeated loans and results of earlier records |
+//! | a forced recovery | the same for every group, the records that only the lost disks had, and claims for one session timeout |
+//! | a lost record | repeats and lower commits from the lowest fork that a leader can name (`losses.rs`) |
+//! | a seek | one repeat from its target on |
+//! | a freeze | the handlers that begin when the program continues |
+//! | a lost session | a second worker, and one attempt for each record that was unfinished then |
+//! | a clock step, a long shutdown | due times, back-offs and retention, by the size of the step |
+//!
+//! An acknowledged record that is gone in the end counts as judged only if a consumer has read it back.
 
 mod acknowledged;
 mod bounded_reads;

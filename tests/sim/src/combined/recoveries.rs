@@ -1,4 +1,16 @@
 //! Accidents, and the commands with which `docs/OPERATIONS.md` answers them. Each begins and ends with a settled cluster.
+//!
+//! The last digit of the seed chooses the first recovery, and up to three random ones follow.
+//!
+//! | last digit | accident | command |
+//! | --- | --- | --- |
+//! | 1 | the newest records of some partitions are damaged on all disks | `qute-broker truncate` |
+//! | 2 | all disks are lost | `qute cluster restore --archive` |
+//! | 3, 4 | all disks go back to their snapshots, once or twice | `qute-broker restore` |
+//! | 5 | two of three machines are destroyed | `qute-broker recover` |
+//! | 6 | a partition loses all its directories | `qute partition recreate` |
+//! | 7 | a restored snapshot runs beside its original, which must lose nothing | `qute-broker restore` |
+//! | 8, 9, 0 | none | none |
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

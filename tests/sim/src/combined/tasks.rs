@@ -1,6 +1,12 @@
 //! What the cluster has to say about the agents' tasks while both agents run, while one does, and when none does.
 //!
 //! A takeover waits for a lease, which can outlast three of the short rounds here. So only a calm cluster may never have a late task.
+//!
+//! | ending | property |
+//! | --- | --- |
+//! | both agents live | For three rounds, no task is late, and the archive keeps its one owner. |
+//! | one agent dies | The other one does all tasks. |
+//! | both agents die | Each task is late after three rounds. Only some seeds wait for the long rounds of the mirror. |
 
 use std::time::Duration;
 

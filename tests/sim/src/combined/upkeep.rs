@@ -1,4 +1,9 @@
 //! What the agents owe on a healed cluster: backups, archived records, and compacted tables.
+//!
+//! - The archive's places together have each acknowledged record that no accident can have lost, also after retention has deleted it.
+//! - The *failing topic*, whose uploads the store refuses, keeps each record since the last loss in its log. Backups go on, and name
+//!   only this topic as failing.
+//! - Snapshots cover the old records of a table with retention, and at least half of them otherwise.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,11 @@
 //! On a healed cluster, all writers write, and each reader gets what it is owed. The programs keep running meanwhile.
+//!
+//! - An acknowledged record is at its offset, unless it was stored in the period that an accident has lost.
+//! - Readers, the group, the queue and the mirror get each acknowledged record of the log. A reader goes back or skips only with an
+//!   event, or fails if it was told to. The Kafka reader begins anew after each recovery, and gets its whole partition.
+//! - Each input of the transform since the last loss has exactly one result.
+//! - The table has each key since the last loss, and a running table drops lost keys as a new one does.
+//! - The archive has the log's batches with their offsets, times and checksums. At a fork, the archiver asks for a new place.
 
 use std::ops::Range;
 use std::time::Duration;

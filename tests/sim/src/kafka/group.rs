@@ -2,6 +2,9 @@
 //!
 //! The members of the reading group are restarted, killed and frozen, and can return with the other protocol. Those of the steady group
 //! only send heartbeats, and nothing happens to them.
+//!
+//! Each group has classic members, members with `group.protocol=consumer`, or both, and any member can be static. In the end, each
+//! partition has to have an owner, and the reading group has to commit its end (`kafka.owned_in_the_end`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

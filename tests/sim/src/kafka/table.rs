@@ -1,6 +1,8 @@
 //! A compacted topic that Kafka's clients write and load, while a compactor and retention replace its log by snapshots.
 //!
 //! It has one partition and one writer, so the offset of a write is its index.
+//!
+//! A loaded table has to equal the writes, except that a reader can miss deletions if it reconnects and retention overtakes it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

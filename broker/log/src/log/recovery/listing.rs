@@ -108,8 +108,9 @@ pub(super) fn drop_ended(
     found: &mut VecDeque<FoundSegment>,
 ) -> Result<(), Error> {
     let mut removed = Vec::new();
-    // S1: the purge mark was synced, the files were next. They go first: a truncation of everything that
-    // a purge had left goes on in the segment behind them, which would be taken for a truncated one.
+    // S1: a purge syncs its mark before it deletes its segments, so a crash can leave segments below the mark.
+    // Remove these before the truncated ones. If the log was then truncated to its start, new entries went into the
+    // first segment that the purge had kept. The next loop spares that segment only if it is the first in `found`.
     let first_index = meta.purged.map_or(0, |purged| purged.index + 1);
     while found
         .get(1)
@@ -117,8 +118,8 @@ pub(super) fn drop_ended(
     {
         removed.extend(found.pop_front());
     }
-    // S3: a segment of a truncation's flush batches that begins in what it removed. The first one stays: a log
-    // always has a segment, and its frames are void one by one.
+    // S3: remove the segments that were created before a truncation, and begin at or above its index. The first
+    // segment stays, because a log always has one. Recovery finds its void frames one by one.
     while found.len() > 1
         && found
             .back()

@@ -1,4 +1,4 @@
-//! Which replicas have been failed or damaged for so long that they are replaced.
+//! Which replicas have been failed or damaged for so long that they are replaced (S7).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

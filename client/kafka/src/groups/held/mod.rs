@@ -1,4 +1,4 @@
-//! A group that this gateway coordinates: Kafka's members, and the one Qute member that stands for them.
+//! A group that this gateway coordinates: Kafka's members, and the one Qute member that stands for them (S26).
 //!
 //! The Qute member's stable name is the lock between gateways (S27). Each of its tenures loads the group from its entries, and no
 //! answer leaves before the state that it shows is stored. Between tenures no timer runs. The Qute member leaves as soon as the

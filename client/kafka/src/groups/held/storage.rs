@@ -1,4 +1,4 @@
-//! Loads a group at the start of each tenure, stores its changes, and unloads it at the end.
+//! Loads a group at the start of each tenure, stores its changes, and unloads it at the end (S27).
 //!
 //! One write is in flight at a time, and the next one has all changes made meanwhile. A group that the brokers cannot store, below
 //! feature level 5 or because of its size, is served from memory.

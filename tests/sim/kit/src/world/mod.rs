@@ -3,6 +3,9 @@
 //! One tokio runtime with a paused clock runs all tasks. Every choice comes from one generator, so a seed gives
 //! one trace. Tokio counts the runtimes of an operating system process into their seeds, and the product has
 //! statics, so only the first world of such a process can be repeated exactly.
+//!
+//! It does not use turmoil, which ticks a runtime for each host through idle time, cannot freeze a host, and does not
+//! retransmit lost TCP segments.
 
 mod applications;
 mod host;
