@@ -1,4 +1,7 @@
-"""Brokers, gateways and other processes, on loopback addresses of their own."""
+"""Brokers, gateways and other processes, on loopback addresses of their own.
+
+All suites and benchmarks in Python start their servers with this module, except tests/deploy, which tests the service.
+"""
 
 import json
 import os

@@ -1,25 +1,20 @@
 """The example in examples/python against real brokers, and against what the Rust client reads and writes."""
 
-import contextlib
 import itertools
-import json
 import lzma
-import os
 import re
-import socket
 import subprocess
 import sys
-from pathlib import Path
+from contextlib import ExitStack
 
 import grpc
 import mmh3
 import pytest
+from cluster import ROOT, Cluster, program
 
 from client import Client
 from record_batch import Record
 
-ROOT = Path(__file__).parents[2]
-PROGRAMS = Path(os.environ["TEST_QUTE_PROGRAMS"])
 EXAMPLE = [sys.executable, ROOT / "examples/python/main.py"]
 
 
@@ -28,37 +23,13 @@ def run(*words, stdin=b""):
 
 
 def qute(*words, stdin=b""):
-    return run(PROGRAMS / "qute", *words, stdin=stdin)
-
-
-def free_addresses(count):
-    """Below the ports that the system and the Rust tests give out."""
-    for port in range(8200, 9000):
-        with socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp, contextlib.suppress(OSError):
-            tcp.bind(("127.0.0.1", port))
-            udp.bind(("127.0.0.1", port))
-            count -= 1
-            yield f"127.0.0.1:{port}"
-        if count == 0:
-            return
+    return run(program("qute"), *words, stdin=stdin)
 
 
 @pytest.fixture
 def start(tmp_path):
-    brokers = {}
-
-    def start(count, *flags):
-        addresses = list(free_addresses(count))
-        for address in addresses:
-            words = ["--listen", address, "--http", "", "--data-dir", tmp_path / address, *flags]
-            words += ["--seeds", ",".join(addresses), "--expect", str(count)]
-            brokers[address] = subprocess.Popen([PROGRAMS / "qute-broker-under-test", *words])
-        return brokers
-
-    yield start
-    for broker in brokers.values():
-        broker.kill()
-        broker.wait()
+    with ExitStack() as cleanup:
+        yield lambda brokers, tls=False: cleanup.enter_context(Cluster(tmp_path, brokers, gateways=0, tls=tls))
 
 
 def flights(count):
@@ -67,8 +38,8 @@ def flights(count):
 
 
 def test_flights_survive_a_dead_leader_and_land_where_the_rust_client_puts_them(start):
-    brokers = start(3)
-    cluster = ["-b", ",".join(brokers)]
+    servers = start(3)
+    cluster = ["-b", ",".join(servers.seeds)]
     qute(*cluster, "cluster", "brokers", "--timeout", "60s")
     for topic in ["python", "rust"]:
         qute(*cluster, "topic", "create", topic, "--partitions", "3", "--replicas", "3")
@@ -76,7 +47,7 @@ def test_flights_survive_a_dead_leader_and_land_where_the_rust_client_puts_them(
     lines = flights(20_000)
     with subprocess.Popen([*EXAMPLE, *cluster, "produce", "python"], stdin=subprocess.PIPE) as producer:
         producer.stdin.writelines(lines[:10_000])
-        next(iter(brokers.values())).kill()
+        servers.brokers[0].kill()
         producer.stdin.writelines(lines[10_000:])
     assert producer.returncode == 0
     for codec, part in [("lz4", lines[:10_000]), ("zstd", lines[10_000:])]:
@@ -89,32 +60,28 @@ def test_flights_survive_a_dead_leader_and_land_where_the_rust_client_puts_them(
 
 
 def test_token_and_whole_records_over_tls(start, tmp_path):
-    qute("cert", "ca", "--dir", tmp_path)
-    qute("cert", "broker", "127.0.0.1", "--dir", tmp_path)
-    ca, token = tmp_path / "ca.pem", tmp_path / "token"
-    files = ["--tls-ca", ca, "--tls-certificate", tmp_path / "127.0.0.1.pem"]
-    files += ["--tls-key", tmp_path / "127.0.0.1-key.pem"]
-    [address] = start(1, *files)
-    admin = ["-b", f"qutes://{address}", "--timeout", "60s", *files]
-    qute(*admin, "topic", "create", "t", "--partitions", "1")
-    qute(*admin, "user", "add", "shop", "--save", token)
+    cluster = start(1, tls=True)
+    [address] = cluster.seeds
+    ca, token = tmp_path / "ca.pem", tmp_path / "shop.token"
+    cluster.qute("topic create t --partitions 1")
+    cluster.add_user("shop")
     words = [*EXAMPLE, "-b", address, "--tls-ca", ca, "--token-file", token, "consume", "t"]
     refused = subprocess.run(words, capture_output=True, text=True, timeout=60, check=False)
     assert refused.returncode == 1 and "shop may not" in refused.stderr
 
-    qute(*admin, "acl", "add", "shop", "all", "topic:t")
+    cluster.qute("acl add shop all topic:t")
     client = Client([address], ca.read_bytes(), token.read_text().strip())
     records = [Record(None, b"", 1000), Record(b"\xff", None, 7, (("a", None), ("é", b"\0" * 200)))]
     client.produce("t", records)
     assert list(client.read("t", 0)) == list(enumerate(records))
-    read = json.loads(qute(*admin, "consume", "t", "-e", "--output", "json"))[1]
+    read = cluster.json("consume t -e")[1]
     assert (read["timestamp_ms"], read["key"], read["value"]) == (7, {"base64": "/w=="}, None)
     assert read["headers"] == [{"name": "a", "value": None}, {"name": "é", "value": "\0" * 200}]
 
 
 @pytest.mark.parametrize("version", ["v1", "v1alpha"])
 def test_reflection_lists_the_services(start, version):
-    [address] = start(1)
+    [address] = start(1).seeds
     list_services = b"\x3a\x00"
     with grpc.insecure_channel(address) as channel:
         call = channel.stream_stream(f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo")

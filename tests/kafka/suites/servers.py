@@ -1,13 +1,12 @@
 """A new broker and gateway for each job, so that no job sees the topics or the load of another."""
 
 import itertools
-import os
-import re
-import subprocess
 import tempfile
-import time
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+
+from cluster import Process, until
 
 # The release of Kafka that both suites are told. kafka-python infers the same one from the gateway's API versions.
 KAFKA_VERSION = "3.1.0"
@@ -21,7 +20,7 @@ class ServerError(Exception):
 
 
 @contextmanager
-def gateway(logs: Path, creates_topics: bool = True):
+def gateway(logs: Path, creates_topics: bool = True) -> Iterator[str]:
     """Yields the address of a gateway with the settings that both suites assume of Kafka."""
     port = next(PORTS)
     address = f"127.0.0.1:{port + 1}"
@@ -30,28 +29,28 @@ def gateway(logs: Path, creates_topics: bool = True):
         flags.append("--no-auto-create")
     with (
         tempfile.TemporaryDirectory() as data,
-        serve(["dev", "--port", str(port), "--data-dir", data], "ready", logs / "broker.log"),
-        serve(["kafka", "--bootstrap", f"127.0.0.1:{port}", *flags], "kafka", logs / "gateway.log"),
+        serve(["dev", "--port", str(port), "--data-dir", data], "ready", logs / "broker"),
+        serve(["kafka", "--bootstrap", f"127.0.0.1:{port}", *flags], "kafka", logs / "gateway"),
     ):
         yield address
 
 
 @contextmanager
-def serve(arguments: list[str], ready: str, log: Path):
+def serve(arguments: list[str], ready: str, stem: Path) -> Iterator[None]:
     """Runs `qute`, and yields once it has printed a line whose first word is `ready`."""
-    # With this home, `qute` finds no saved context.
-    environment = os.environ | {"HOME": str(log.parent)}
-    with log.open("w") as output:
-        process = subprocess.Popen(["qute", *arguments], env=environment, stdout=output, stderr=output)
+    server = Process(stem, ["qute", *arguments])
+
+    def is_ready() -> bool:
+        server.assert_running()
+        return any(line.startswith(f"{ready} ") for line in server.lines())
+
     try:
-        deadline = time.monotonic() + 60
-        while not re.search(f"^{ready} ", log.read_text(), re.MULTILINE):
-            if process.poll() is not None or time.monotonic() > deadline:
-                raise ServerError(f"the server did not start; see {log}")
-            time.sleep(0.1)
+        try:
+            until("the server is ready", is_ready)
+        except AssertionError as error:
+            raise ServerError(f"the server did not start; see {stem}.log") from error
         yield
-        if process.poll() is not None or "panicked" in log.read_text():
-            raise ServerError(f"the server ended or panicked; see {log}")
+        if server.child.poll() is not None or "panicked" in server.log():
+            raise ServerError(f"the server ended or panicked; see {stem}.log")
     finally:
-        process.kill()
-        process.wait()
+        server.kill()
