@@ -12,7 +12,6 @@ from transcripts import read_transcript
 STOP_BROKERS = "pkill --ns $$ --nslist pid '^qute-broker'; while pgrep '^qute-broker'; do sleep 0.2; done"
 NOT_RUN_HERE = {
     "README#Qute": ".ci/run runs cargo's commands, and .ci/test_install.py the script",
-    "BENCH#Workloads of the OpenMessaging Benchmark": "takes minutes",
     "CLIENT#Set up": ".ci/release builds a program with it",
     "CLIENT#Testing": ".ci/release builds a program with it",
     "KAFKA#Moving from Kafka": "needs Kafka; tests/kafka/programs/run runs these blocks",

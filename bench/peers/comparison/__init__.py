@@ -9,7 +9,8 @@
 | `qute`, `floor`, `kafka`, `nats` | the systems: each runs one load at a time |
 | `warmup` | when a JVM has stopped improving |
 | `tables` | medians and ratios, as Markdown |
-| `options` | the arguments that both programs take |
+| `options` | the arguments that the programs take |
 | `turns` | the program `bench/peers/compare` |
+| `sizing` | the program `bench/figures` |
 | `budget` | the program `bench/budget` |
 """

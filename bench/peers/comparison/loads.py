@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from typing import Any, Literal, Protocol
 
 SERVERS = 3
-RECORD_BYTES = 1024
 KEYS = 100_000
 # For one program of a measurement. NATS takes minutes to create a thousand streams.
 DEADLINE_S = 900
@@ -41,15 +40,16 @@ class Load:
         return self.rate // 4 if self.rate else max(2 * self.in_flight, 50)
 
 
+NATS = ("nats", "nats-synced")
 LOADS = {
-    "single": Load("one in flight", ("p50",), ("floor",), in_flight=1),
+    "single": Load("one in flight", ("p50",), ("floor", *NATS), in_flight=1),
     "500": Load("500 a second with keys", ("p50", "cpu"), ("floor",), keys=KEYS, rate=500),
-    "5000": Load("5,000 a second with keys", ("p50",), ("floor",), keys=KEYS, rate=5000),
-    "writers": Load("128 writers with a client each", peers=("floor",), in_flight=128, clients=128),
+    "5000": Load("5,000 a second with keys", ("p50", "p99"), ("floor", *NATS), keys=KEYS, rate=5000),
+    "writers": Load("128 writers with a client each", peers=("floor", *NATS), in_flight=128, clients=128),
     "100-partitions": Load("100 partitions with keys", partitions=100, keys=KEYS),
     "1000-partitions": Load("1,000 partitions with keys", partitions=1000, keys=KEYS),
-    "write": Load("bulk writing", peers=("gateway", "kafka", "kafka-synced")),
-    "read": Load("bulk reading", peers=("gateway", "kafka"), reads=True),
+    "write": Load("bulk writing", peers=("gateway", "kafka", "kafka-synced", *NATS)),
+    "read": Load("bulk reading", peers=("gateway", "kafka", "nats"), reads=True),
 }
 
 

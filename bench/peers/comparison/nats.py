@@ -1,4 +1,4 @@
-"""NATS JetStream, whose servers and client `bench/peers/run` has."""
+"""NATS JetStream, whose servers and client `bench/peers/nats` has."""
 
 import math
 import subprocess
@@ -6,9 +6,9 @@ from dataclasses import dataclass
 
 from cluster import ROOT
 
-from .loads import RECORD_BYTES, Load, Result, Size, report_of
+from .loads import Load, Result, Size, report_of
 
-PROGRAM = ROOT / "bench/peers/run"
+PROGRAM = ROOT / "bench/peers/nats"
 
 
 @dataclass(frozen=True)
@@ -27,12 +27,11 @@ class Nats:
         return True
 
     def measure(self, load: Load, size: Size) -> Result:
-        flags = f"--only {'nats-synced' if self.is_synced else 'nats-default'} --case {case(load)}"
-        flags += f" --partitions {load.partitions} --seconds {math.ceil(size.seconds)}"
+        flags = f"load {case(load)} --partitions {load.partitions} --seconds {math.ceil(size.seconds)}"
+        flags += " --synced" if self.is_synced else ""
         flags += f" --rate {load.rate}" if load.rate else ""
         report = report_of(PROGRAM, *flags.split())
-        cpu_us = report["cpu_s_per_gb"] * RECORD_BYTES / 1000
-        return Result(report["records_per_s"], report["p50"], report["p99"], cpu_us)
+        return Result(report["records_per_s"], report["p50"], report["p99"], report["cpu_us"])
 
 
 def case(load: Load) -> str:
@@ -42,5 +41,5 @@ def case(load: Load) -> str:
         return "rate"
     if load.is_bulk:
         # The faster of its two ways to write.
-        return "full-batches"
+        return "batches"
     return "writers" if load.clients > 1 else "single"

@@ -1,4 +1,4 @@
-"""The arguments that both programs take."""
+"""The arguments that the programs take."""
 
 import argparse
 from collections.abc import Callable, Sequence

@@ -11,7 +11,7 @@ from typing import Any
 from cluster import Cluster, until
 
 from . import client, librdkafka
-from .loads import SERVERS, Load, Result, Size, report_of
+from .loads import SERVERS, Load, Result, Size, output_of, report_of
 from .machine import WORK
 
 TOPIC = "records"
@@ -21,6 +21,10 @@ TOPIC = "records"
 class Build:
     name: str
     folder: Path
+
+    def version(self) -> str:
+        """The release and the commit."""
+        return output_of(self.folder / "qute", "--version").removeprefix("qute ").strip()
 
     @contextmanager
     def cluster(self, partitions: int, gateways: int = 0) -> Iterator[Cluster]:

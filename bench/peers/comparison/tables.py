@@ -41,6 +41,19 @@ def ratio(own: Sequence[Result], other: Sequence[Result], name: Figure) -> str:
     return spread([left / right for left, right in pairs if right])
 
 
+def overview(measured: Mapping[Load, Rounds], builds: Sequence[str]) -> str:
+    """The medians of all loads, with a column for each system. The builds and their gateways come first."""
+    others = sorted({system for rounds in measured.values() for system in rounds} - set(builds))
+    others.sort(key=lambda system: not system.startswith(tuple(builds)))
+    systems = [*builds, *others]
+    rows = []
+    for load, rounds in measured.items():
+        for name in load.figures:
+            cells = [number(median(figures(rounds[it], name))) if it in rounds else "" for it in systems]
+            rows.append([f"{load.title}: {HEADINGS[name]}", *cells])
+    return table(["load", *systems], rows)
+
+
 def details(load: Load, rounds: Rounds) -> str:
     rows = [[system, *(spread(figures(results, it)) for it in HEADINGS)] for system, results in rounds.items()]
     return table([load.title, *HEADINGS.values()], rows)

@@ -42,6 +42,20 @@ class Figures(unittest.TestCase):
     def test_ratio_is_the_median_of_the_pairs(self) -> None:
         self.assertEqual(tables.ratio(with_rates(1, 4, 9), with_rates(2, 1, 3), "rate"), "3.00 (0.50-4.00)")
 
+    def test_overview_has_medians_and_leaves_a_cell_empty_where_a_system_did_not_run(self) -> None:
+        measured = {
+            LOADS["write"]: {
+                "new": with_rates(100, 900, 200),
+                "Kafka": with_rates(300),
+                "new, gateway": with_rates(400),
+            },
+            LOADS["read"]: {"new": with_rates(500)},
+        }
+        lines = tables.overview(measured, ["new"]).splitlines()
+        self.assertEqual(lines[0], "| load | new | new, gateway | Kafka |")
+        self.assertEqual(lines[2], "| bulk writing: records a second | 200 | 400 | 300 |")
+        self.assertEqual(lines[3], "| bulk reading: records a second | 500 |  |  |")
+
     def test_builds_without_a_peer_stand_against_the_last_one(self) -> None:
         rounds = {"new": with_rates(3), "old": with_rates(2)}
         rows = tables.summary_rows(LOADS["write"], rounds, "", ["new", "old"], [])

@@ -1,8 +1,7 @@
-"""Measures builds of Qute and their peers in turn, and prints the ratios and figures as Markdown."""
+"""Measures builds of Qute and their peers in turn, and prints the medians, their ratios and their ranges as Markdown."""
 
 import argparse
 import json
-import os
 import sys
 import time
 from collections.abc import Sequence
@@ -69,7 +68,7 @@ class Run:
     options: argparse.Namespace
     brokers: kafka.Brokers
     summary: list[list[str]] = field(default_factory=list)
-    details: list[str] = field(default_factory=list)
+    measured: dict[Load, tables.Rounds] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
 
     @property
@@ -92,7 +91,7 @@ class Run:
             if isinstance(peer, kafka.Kafka):
                 self.warm(peer, load)
         rounds = self.take_turns([*(it for builds in clients.values() for it in builds), *peers], load)
-        self.details.append(tables.details(load, rounds))
+        self.measured[load] = rounds
         for client, builds in clients.items():
             self.summary += tables.summary_rows(
                 load, rounds, client, [it.name for it in builds], [it.name for it in peers]
@@ -129,12 +128,14 @@ class Run:
     def print(self) -> None:
         options = self.options
         print(f"Taken on {time.strftime('%-d %B %Y')}: {machine.description()}.", end=" ")
+        print(*(f"{it.name} is {it.version()}." for it in options.builds), end=" ")
         print(
             f"Rounds: {options.rounds}, with {options.seconds:g} s for each system.", *self.notes, sep="\n", end="\n\n"
         )
+        print(tables.overview(self.measured, [it.name for it in options.builds]))
         if self.summary:
             print(tables.table(["load", "against", *(it.name for it in options.builds)], self.summary))
-        print(*self.details, sep="\n", end="")
+        print(*(tables.details(load, rounds) for load, rounds in self.measured.items()), sep="\n", end="")
 
 
 def log(load: Load, system: System, turn: int | str, result: Result) -> None:
@@ -145,8 +146,6 @@ def log(load: Load, system: System, turn: int | str, result: Result) -> None:
 def main() -> None:
     options = parse_options()
     machine.prepare()
-    # NATS's program would build Qute otherwise.
-    os.environ["QUTE_BIN"] = str(options.builds[0].folder)
     with ExitStack() as cleanup:
         run = Run(options, kafka.Brokers(cleanup))
         # Also after a failure or an interruption, for the loads that are complete.

@@ -1,285 +1,128 @@
-//! The loads, and running them on one system.
+//! One measurement of NATS for `bench/peers/compare`.
 
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
-use qute_client::{Client, ClientConfig, TopicSpec};
+use anyhow::{Context as _, Result};
 use qute_load::{Control, Load, Report};
-use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::nats::Nats;
-use crate::servers::{Programs, ServerUse, Servers, System};
+use crate::servers::{Servers, System};
 
-/// Partitions of the setups that get all loads.
-pub const FEW_PARTITIONS: u32 = 6;
-/// Different keys, where there are more partitions.
-const KEYS: u64 = 100_000;
-const TOPIC: &str = "records";
-/// Records a second of [`LoadCase::Rate`] in the document.
-pub const RATE: f64 = 5_000.0;
 const WRITERS: usize = 128;
 /// Records that are read at most.
 const READ_MAX: u64 = 500_000;
 /// Until the servers have formed a cluster.
-pub const READY: Duration = Duration::from_secs(60);
-
-/// Servers, each with a replica of every partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Setup {
-    pub servers: usize,
-    pub partitions: u32,
-}
-
-pub const SETUPS: [Setup; 4] = [
-    Setup {
-        servers: 3,
-        partitions: FEW_PARTITIONS,
-    },
-    Setup {
-        servers: 3,
-        partitions: 100,
-    },
-    Setup {
-        servers: 3,
-        partitions: 1000,
-    },
-    Setup {
-        servers: 1,
-        partitions: FEW_PARTITIONS,
-    },
-];
-
-impl Setup {
-    pub fn cases(self) -> &'static [LoadCase] {
-        use LoadCase::{EndToEnd, Full, FullBatches, Rate, Read, Single, Writers};
-        match self.partitions {
-            FEW_PARTITIONS => &[Full, FullBatches, Rate, EndToEnd, Single, Read, Writers],
-            _ => &[Full, FullBatches],
-        }
-    }
-}
+const READY: Duration = Duration::from_secs(60);
 
 /// What is measured.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum LoadCase {
-    /// As fast as possible with 4,096 records in flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Case {
+    /// As fast as possible with 4,096 records in flight, each with its own acknowledgement
     Full,
-    /// The same, with what NATS calls fast batch publishing. Qute's client makes batches by itself.
-    FullBatches,
-    /// A fixed number of records a second.
+    /// The same, with what NATS calls fast batch publishing
+    Batches,
+    /// A fixed number of records a second
     Rate,
-    /// The same, until a consumer has the record.
-    EndToEnd,
-    /// One record in flight.
+    /// One record in flight
     Single,
-    /// Reading what the others have written.
+    /// Reading records that were just written
     Read,
-    /// 128 writers with connections of their own, and one record in flight each.
+    /// 128 writers with connections of their own, and one record in flight each
     Writers,
 }
 
-/// How much each load does at most.
-#[derive(Clone, Copy, Debug)]
-pub struct Size {
-    pub seconds: u64,
-    pub records: Option<u64>,
-    /// Records a second, where a load has a fixed rate.
-    pub rate: f64,
+#[derive(clap::Args)]
+pub struct LoadArgs {
+    case: Case,
+    /// Set `sync_interval: always`
+    #[arg(long)]
+    synced: bool,
+    /// Streams, which stand for partitions
+    #[arg(long, default_value_t = 6)]
+    partitions: usize,
+    /// How long the load lasts
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
+    seconds: u64,
+    /// Records a second of the case `rate`
+    #[arg(long, default_value_t = 5000.0)]
+    rate: f64,
 }
 
-/// The figures of one load on one system.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Measured {
-    pub system: System,
-    /// Servers, and replicas of each partition.
-    pub servers: usize,
-    pub partitions: u32,
-    pub case: LoadCase,
-    pub records: u64,
-    pub records_per_s: f64,
-    pub mb_per_s: f64,
-    /// Milliseconds; none for reading.
-    pub p50: Option<f64>,
-    pub p99: Option<f64>,
-    pub p99_9: Option<f64>,
-    /// CPU seconds of all servers for a gigabyte of values.
-    pub cpu_s_per_gb: f64,
-    /// Bytes that the servers have written to disks for each byte of a value.
-    pub written_per_byte: f64,
-    /// Peak of resident memory since the servers' start, all servers together.
-    pub memory_mb: f64,
+/// Starts servers and measures the load on them. Latencies are in milliseconds, and the servers' CPU time is for one record.
+pub async fn measure(args: &LoadArgs, program: &Path, data_dir: &Path) -> Result<Value> {
+    let is_synced = args.synced;
+    let mut servers = Servers::start(System::Nats { program, is_synced }, data_dir)?;
+    let measured = measure_on(&mut servers, args).await;
+    measured.with_context(|| servers.log_ends())
 }
 
-enum Cluster {
-    Qute(Client),
-    Nats(Nats),
-}
-
-/// Starts servers and puts one load after the other on them.
-pub async fn run(
-    system: System,
-    setup: Setup,
-    cases: &[LoadCase],
-    size: Size,
-    programs: &Programs,
-    data_dir: &Path,
-) -> Result<Vec<Measured>> {
-    let mut servers = Servers::start(system, setup.servers, programs, data_dir)?;
-    let measured = run_cases(system, setup, cases, &mut servers, size).await;
-    if measured.is_err() {
-        eprintln!("{}", servers.log_ends());
-    }
-    measured
-}
-
-async fn run_cases(
-    system: System,
-    setup: Setup,
-    cases: &[LoadCase],
-    servers: &mut Servers,
-    size: Size,
-) -> Result<Vec<Measured>> {
-    let cluster = connect(system, setup.partitions, servers).await?;
+async fn measure_on(servers: &mut Servers, args: &LoadArgs) -> Result<Value> {
+    let addresses = servers.addresses.clone();
+    let nats = once_formed(async || Nats::create(&addresses, args.partitions).await).await?;
+    let run = async |case, seconds| run_case(&nats, &addresses, case, seconds, args.rate).await;
     // The first records find connections and files that are not there yet.
-    let mut load = Load::new(TOPIC);
-    load.duration = Some(Duration::from_secs(1));
-    load.records = size.records;
-    if setup.partitions > FEW_PARTITIONS {
-        load.keys = KEYS;
+    run(Case::Full, 1).await?;
+    if args.case == Case::Read {
+        run(Case::Full, args.seconds).await?;
     }
-    cluster
-        .run(LoadCase::Full, &load, &servers.addresses)
-        .await?;
-
-    let mut measured = Vec::new();
-    for &case in cases {
-        if case == LoadCase::FullBatches && system == System::Qute {
-            continue;
-        }
-        load.duration = Some(Duration::from_secs(size.seconds));
-        load.rate = matches!(case, LoadCase::Rate | LoadCase::EndToEnd).then_some(size.rate);
-        (load.producers, load.concurrency) = match case {
-            LoadCase::Single => (1, 1),
-            LoadCase::Writers => (WRITERS, WRITERS),
-            _ => (1, 4096),
-        };
-        let before = servers.used()?;
-        let report = cluster.run(case, &load, &servers.addresses).await;
-        let report = report.with_context(|| format!("{case:?}"))?;
-        servers.check()?;
-        if let Some(error) = report.first_error {
-            bail!("{case:?}: {} records failed: {error}", report.errors);
-        }
-        let used = servers.used()?;
-        measured.push(figures((system, setup, case), &report, &before, &used));
-    }
-    Ok(measured)
-}
-
-/// The figures of a run, and what the servers have used for it.
-fn figures(
-    (system, setup, case): (System, Setup, LoadCase),
-    report: &Report,
-    before: &ServerUse,
-    after: &ServerUse,
-) -> Measured {
-    let bytes = report.bytes as f64;
-    let written = after.written_bytes - before.written_bytes;
+    let before = servers.cpu_time()?;
+    let report = run(args.case, args.seconds).await?;
+    servers.check()?;
+    let cpu = servers.cpu_time()? - before;
     let at = |quantile| report.latency.as_ref().map(|latency| latency.at(quantile));
-    Measured {
-        system,
-        servers: setup.servers,
-        partitions: setup.partitions,
-        case,
-        records: report.records,
-        records_per_s: report.records_per_s().round(),
-        mb_per_s: hundredths(report.mb_per_s()),
-        p50: at(0.5),
-        p99: at(0.99),
-        p99_9: at(0.999),
-        cpu_s_per_gb: hundredths((after.cpu_s - before.cpu_s) / bytes * 1e9),
-        written_per_byte: hundredths(written as f64 / bytes),
-        memory_mb: (after.memory_peak_bytes as f64 / 1e6).round(),
-    }
+    Ok(json!({
+        "records_per_s": report.records_per_s().round(),
+        "p50": at(0.5),
+        "p99": at(0.99),
+        "cpu_us": cpu.as_secs_f64() * 1e6 / report.records as f64,
+    }))
 }
 
-fn hundredths(figure: f64) -> f64 {
-    (figure * 100.0).round() / 100.0
-}
-
-/// Waits until the servers have formed a cluster that takes records.
-async fn connect(system: System, partitions: u32, servers: &mut Servers) -> Result<Cluster> {
+/// Repeats an attempt that fails until the servers have formed a cluster.
+pub async fn once_formed<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
     let deadline = Instant::now() + READY;
     loop {
-        servers.check()?;
-        let addresses = &servers.addresses;
-        let attempt = async {
-            match system {
-                System::Qute => {
-                    let config = ClientConfig::new(&addresses.join(","))?.call_timeout(READY);
-                    let client = Client::connect_with(config).await?;
-                    let replicas = u32::try_from(addresses.len())?;
-                    let spec = TopicSpec::new(TOPIC).partitions(partitions);
-                    client.create_topic(spec.replicas(replicas)).await?;
-                    anyhow::Ok(Cluster::Qute(client))
-                }
-                System::NatsSynced | System::NatsDefault => Ok(Cluster::Nats(
-                    Nats::create(addresses, usize::try_from(partitions)?).await?,
-                )),
-            }
-        };
-        match attempt.await {
-            Ok(cluster) => return Ok(cluster),
-            Err(error) if Instant::now() > deadline => {
-                return Err(error.context("the servers don't form a cluster"));
-            }
-            Err(_) => sleep(Duration::from_millis(200)).await,
+        match attempt().await {
+            Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(200)).await,
+            done => return done.context("the servers don't form a cluster"),
         }
     }
 }
 
-impl Cluster {
-    async fn run(&self, case: LoadCase, load: &Load, addresses: &[String]) -> Result<Report> {
-        let control = Control::new();
-        let run = async {
-            Ok(match (self, case) {
-                (Self::Qute(client), LoadCase::Read) => {
-                    qute_load::consume(client, TOPIC, Some(READ_MAX), &control).await?
-                }
-                (Self::Qute(client), LoadCase::EndToEnd) => {
-                    qute_load::end_to_end(client, load, &control).await?
-                }
-                (Self::Qute(_), LoadCase::Writers) => {
-                    let mut clients = Vec::new();
-                    for _ in 0..WRITERS {
-                        clients.push(Client::connect(&addresses.join(",")).await?);
-                    }
-                    qute_load::produce_through(&clients, load, &control).await?
-                }
-                (Self::Nats(nats), LoadCase::Writers) => {
-                    nats.produce_apart(addresses, load, &control).await?
-                }
-                (Self::Qute(client), _) => qute_load::produce(client, load, &control).await?,
-                (Self::Nats(nats), LoadCase::Read) => nats.consume(READ_MAX).await?,
-                (Self::Nats(nats), LoadCase::FullBatches) => {
-                    nats.produce_batches(load, &control).await?
-                }
-                (Self::Nats(nats), LoadCase::EndToEnd) => nats.end_to_end(load, &control).await?,
-                (Self::Nats(nats), _) => nats.produce(load, &control).await?,
-            })
-        };
-        // A system that can't keep up with the rate would need much longer for the records that are due.
-        let limit = load.duration.unwrap_or(READY) * 2;
-        let mut run = std::pin::pin!(run);
-        match timeout(limit, &mut run).await {
-            Ok(report) => report,
-            Err(_) => {
-                control.stop();
-                run.await
-            }
+async fn run_case(
+    nats: &Nats,
+    addresses: &[String],
+    case: Case,
+    seconds: u64,
+    rate: f64,
+) -> Result<Report> {
+    let duration = Duration::from_secs(seconds);
+    let mut load = Load::new("records");
+    load.duration = Some(duration);
+    load.rate = (case == Case::Rate).then_some(rate);
+    (load.producers, load.concurrency) = match case {
+        Case::Single => (1, 1),
+        Case::Writers => (WRITERS, WRITERS),
+        _ => (1, 4096),
+    };
+    let control = Control::new();
+    let mut run = std::pin::pin!(async {
+        match case {
+            Case::Writers => nats.produce_apart(addresses, &load, &control).await,
+            Case::Read => nats.consume(READ_MAX).await,
+            Case::Batches => nats.produce_batches(&load, &control).await,
+            Case::Full | Case::Rate | Case::Single => nats.produce(&load, &control).await,
+        }
+    });
+    // A system that can't keep up with the rate would need much longer for the records that are due.
+    match timeout(duration * 2, &mut run).await {
+        Ok(report) => report,
+        Err(_) => {
+            control.stop();
+            run.await
         }
     }
 }

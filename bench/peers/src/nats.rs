@@ -65,9 +65,7 @@ impl Nats {
             };
             let created = any.create_stream(config).await?;
             let connection = if partitions <= CONNECTIONS {
-                if servers.len() > 1 {
-                    lead(any, &name, &format!("n{}", number % servers.len())).await?;
-                }
+                lead(any, &name, &format!("n{}", number % servers.len())).await?;
                 number
             } else {
                 let cluster = created.cached_info().cluster.as_ref();
@@ -88,7 +86,11 @@ impl Nats {
     /// Writes records one by one, each with an acknowledgement of its own; [`Load::concurrency`] are in flight.
     pub async fn produce(&self, load: &Load, control: &Control) -> Result<Report> {
         let job = Arc::new(PublishJob::new(load, control)?);
-        self.publish_all(&job, load).await?;
+        let mut senders = JoinSet::new();
+        for _ in 0..load.concurrency {
+            senders.spawn(publish(Arc::clone(&job), Arc::clone(&self.streams)));
+        }
+        finish(senders).await?;
         job.report(load)
     }
 
@@ -114,57 +116,6 @@ impl Nats {
         )
         .await?;
         job.report(load)
-    }
-
-    /// Writes as [`Self::produce`] does, and reads at the same time; latency runs from a record's due time to its reading.
-    pub async fn end_to_end(&self, load: &Load, control: &Control) -> Result<Report> {
-        let mut consumers = Vec::new();
-        for stream in self.streams.iter() {
-            consumers.push(stream.open(DeliverPolicy::New).await?.0);
-        }
-        let job = Arc::new(PublishJob::new(load, control)?);
-        let read = Arc::new(Mutex::new(Latencies::new()?));
-        let mut readers = JoinSet::new();
-        for mut messages in consumers {
-            let (job, read) = (Arc::clone(&job), Arc::clone(&read));
-            readers.spawn(async move {
-                while let Some(message) = messages.next().await {
-                    if let Some(due) = job.schedule.due(&message?.payload) {
-                        lock(&read).record(due.elapsed());
-                    }
-                }
-                anyhow::Ok(())
-            });
-        }
-        self.publish_all(&job, load).await?;
-        let (written, deadline) = (lock(&job.seen).latencies.count(), Instant::now() + READ);
-        while lock(&read).count() < written {
-            ensure!(
-                Instant::now() < deadline,
-                "not all records have arrived within a minute"
-            );
-            if let Some(ended) = readers.try_join_next() {
-                ended??;
-            }
-            sleep(Duration::from_millis(10)).await;
-        }
-        readers.shutdown().await;
-        let written = job.report(load)?;
-        let mut latency = Latencies::new()?;
-        latency.add(&lock(&read))?;
-        Ok(Report {
-            latency: Some(latency),
-            acknowledged: written.latency,
-            ..written
-        })
-    }
-
-    async fn publish_all(&self, job: &Arc<PublishJob>, load: &Load) -> Result<()> {
-        let mut senders = JoinSet::new();
-        for _ in 0..load.concurrency {
-            senders.spawn(publish(Arc::clone(job), Arc::clone(&self.streams)));
-        }
-        finish(senders).await
     }
 
     /// Writes records by NATS's fast batch publishing: a publisher for each stream, and acknowledgements that cover many
@@ -230,11 +181,11 @@ impl NatsStream {
     }
 
     /// Begins to read. Also returns how many records there are.
-    async fn open(&self, deliver_policy: DeliverPolicy) -> Result<(pull::Ordered, u64)> {
+    async fn open(&self) -> Result<(pull::Ordered, u64)> {
         let stream = self.jetstream.get_stream(&self.name).await?;
         let stored = stream.cached_info().state.messages;
         let consumer = stream.create_consumer(pull::OrderedConfig {
-            deliver_policy,
+            deliver_policy: DeliverPolicy::All,
             ..pull::OrderedConfig::default()
         });
         Ok((consumer.await?.messages().await?, stored))
@@ -293,7 +244,7 @@ async fn publish(job: Arc<PublishJob>, streams: Arc<[NatsStream]>) -> Result<()>
 async fn read(partition: &NatsStream, records_max: u64) -> Result<(u64, u64)> {
     let mut attempt = 1;
     let (mut messages, stored) = loop {
-        match partition.open(DeliverPolicy::All).await {
+        match partition.open().await {
             Err(error) if attempt < ATTEMPTS => {
                 eprintln!("{} is not open for reading yet: {error:#}", partition.name);
                 attempt += 1;

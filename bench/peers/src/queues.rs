@@ -12,9 +12,9 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::cases::READY;
+use crate::cases::once_formed;
 use crate::nats;
-use crate::servers::{Programs, Servers, System};
+use crate::servers::{Servers, System};
 
 const NAME: &str = "jobs";
 const BACKLOG: u64 = 200_000;
@@ -29,20 +29,27 @@ const POLL: Duration = Duration::from_millis(50);
 pub async fn measure(
     rounds: u32,
     limit: Duration,
-    programs: &Programs,
+    broker: &Path,
+    nats_server: &Path,
     data_dir: &Path,
 ) -> Result<()> {
     for round in 1..=rounds {
         for slots in SLOTS {
-            let mut systems = [System::Qute, System::NatsSynced];
+            let mut systems = [
+                System::Qute(broker),
+                System::Nats {
+                    program: nats_server,
+                    is_synced: true,
+                },
+            ];
             systems.rotate_left(usize::from(round % 2 == 0));
             let (mut qute, mut nats) = (0.0, 0.0);
             for system in systems {
-                let servers = Servers::start(system, 3, programs, data_dir)?;
+                let servers = Servers::start(system, data_dir)?;
                 let addresses = &servers.addresses;
                 let failed = || format!("{system:?}\n{}", servers.log_ends());
                 match system {
-                    System::Qute => {
+                    System::Qute(_) => {
                         qute = on_qute(addresses, slots, limit)
                             .await
                             .with_context(failed)?
@@ -62,16 +69,6 @@ pub async fn measure(
         }
     }
     Ok(())
-}
-
-async fn once_formed<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
-    let deadline = Instant::now() + READY;
-    loop {
-        match attempt().await {
-            Err(_) if Instant::now() < deadline => sleep(4 * POLL).await,
-            done => return done,
-        }
-    }
 }
 
 /// Jobs a second, from the first one that the servers count as `done` until the limit or the last one.

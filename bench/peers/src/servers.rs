@@ -4,33 +4,24 @@ use std::fs::File;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use tempfile::TempDir;
 
 use crate::procfs;
 
-/// What is compared.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize, serde::Deserialize,
-)]
-#[serde(rename_all = "kebab-case")]
-pub enum System {
-    /// Acknowledges what a majority has synced.
-    Qute,
-    /// With `sync_interval: always`.
-    NatsSynced,
-    /// With the default: synced every two minutes.
-    NatsDefault,
-}
+const COUNT: usize = 3;
 
-/// Where the programs are.
-#[derive(Debug)]
-pub struct Programs {
-    /// `qute-broker`.
-    pub qute_broker: PathBuf,
-    /// `nats-server`.
-    pub nats_server: PathBuf,
+/// A system, with the path of its server.
+#[derive(Clone, Copy, Debug)]
+pub enum System<'a> {
+    Qute(&'a Path),
+    /// With `sync_interval: always`, or with the default of an fsync every two minutes.
+    Nats {
+        program: &'a Path,
+        is_synced: bool,
+    },
 }
 
 /// Running servers. They are killed, and their files deleted, when this is dropped.
@@ -42,33 +33,17 @@ pub struct Servers {
     dir: TempDir,
 }
 
-/// What all servers together have used so far.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct ServerUse {
-    /// CPU time, user and system.
-    pub cpu_s: f64,
-    /// Bytes that the device of their data has taken.
-    pub written_bytes: u64,
-    /// The most resident memory that each has had, added up.
-    pub memory_peak_bytes: u64,
-}
-
 impl Servers {
-    /// Starts `count` servers that are to form a cluster, with their data in a new directory below `data_dir`.
-    pub fn start(
-        system: System,
-        count: usize,
-        programs: &Programs,
-        data_dir: &Path,
-    ) -> Result<Self> {
+    /// Starts three servers that are to form a cluster, with their data in a new directory below `data_dir`.
+    pub fn start(system: System<'_>, data_dir: &Path) -> Result<Self> {
         // What the last system has left to write would slow this one down.
         rustix::fs::sync();
         let dir = tempfile::Builder::new()
             .prefix("peers-")
             .tempdir_in(data_dir)
             .with_context(|| format!("no directory for data in {}", data_dir.display()))?;
-        let addresses = free_addresses(count)?;
-        let others = free_addresses(count)?;
+        let addresses = free_addresses(COUNT)?;
+        let others = free_addresses(COUNT)?;
         let mut servers = Self {
             addresses: addresses.clone(),
             processes: Vec::new(),
@@ -77,26 +52,22 @@ impl Servers {
         for (place, (address, other)) in addresses.iter().zip(&others).enumerate() {
             let own_dir = servers.dir.path().join(place.to_string());
             let mut command = match system {
-                System::Qute => {
-                    let mut command = Command::new(&programs.qute_broker);
+                System::Qute(program) => {
+                    let mut command = Command::new(program);
                     command
                         .arg(format!("--name=b{place}"))
                         .arg(format!("--data-dir={}", own_dir.display()))
                         .arg(format!("--listen={address}"))
-                        .arg(format!("--http={other}"));
-                    if count > 1 {
-                        command
-                            .arg(format!("--seeds={}", addresses.join(",")))
-                            .arg(format!("--expect={count}"));
-                    }
+                        .arg(format!("--http={other}"))
+                        .arg(format!("--seeds={}", addresses.join(",")))
+                        .arg(format!("--expect={COUNT}"));
                     command
                 }
-                System::NatsSynced | System::NatsDefault => {
+                System::Nats { program, is_synced } => {
                     let config = servers.dir.path().join(format!("{place}.conf"));
-                    let synced = system == System::NatsSynced;
-                    let text = nats_config(place, address, &own_dir, synced, &others);
+                    let text = nats_config(place, address, &own_dir, is_synced, &others);
                     std::fs::write(&config, text)?;
-                    let mut command = Command::new(&programs.nats_server);
+                    let mut command = Command::new(program);
                     command.arg("--config").arg(config);
                     command
                 }
@@ -143,20 +114,12 @@ impl Servers {
         text
     }
 
-    /// What they have used so far.
-    pub fn used(&self) -> Result<ServerUse> {
+    /// The CPU time of all servers so far.
+    pub fn cpu_time(&self) -> Result<Duration> {
         // Some leave it to the system when their data go to the disk.
         rustix::fs::sync();
-        let pids: Vec<u32> = self.processes.iter().map(Child::id).collect();
-        let mut used = ServerUse {
-            written_bytes: procfs::written_bytes(self.dir.path(), &pids)?,
-            ..ServerUse::default()
-        };
-        for pid in pids {
-            used.cpu_s += procfs::cpu_time(pid)?.as_secs_f64();
-            used.memory_peak_bytes += procfs::peak_resident_bytes(pid)?;
-        }
-        Ok(used)
+        let pids = self.processes.iter().map(Child::id);
+        pids.map(procfs::cpu_time).sum()
     }
 
     fn log(&self, place: usize) -> PathBuf {
@@ -186,23 +149,18 @@ fn free_addresses(count: usize) -> Result<Vec<String>> {
     addresses.collect()
 }
 
-/// Defaults, apart from `synced`. A server alone is no cluster.
+/// Defaults, apart from `synced`.
 fn nats_config(place: usize, address: &str, dir: &Path, synced: bool, routes: &[String]) -> String {
     let dir = dir.display();
     let sync = if synced { "sync_interval: always" } else { "" };
-    let mut config = format!(
-        "server_name: n{place}\nlisten: \"{address}\"\njetstream {{\n  store_dir: \"{dir}\"\n  {sync}\n}}\n"
-    );
-    if routes.len() > 1 {
-        let urls: Vec<String> = routes
-            .iter()
-            .map(|route| format!("\"nats-route://{route}\""))
-            .collect();
-        config += &format!(
-            "cluster {{\n  name: peers\n  listen: \"{}\"\n  routes: [{}]\n}}\n",
-            routes[place],
-            urls.join(", ")
-        );
-    }
-    config
+    let urls: Vec<String> = routes
+        .iter()
+        .map(|route| format!("\"nats-route://{route}\""))
+        .collect();
+    format!(
+        "server_name: n{place}\nlisten: \"{address}\"\njetstream {{\n  store_dir: \"{dir}\"\n  {sync}\n}}\n\
+         cluster {{\n  name: peers\n  listen: \"{}\"\n  routes: [{}]\n}}\n",
+        routes[place],
+        urls.join(", ")
+    )
 }

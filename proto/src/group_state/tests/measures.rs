@@ -1,7 +1,6 @@
 //! How much memory and how many bytes many groups take; times are printed, not judged.
 //!
-//! `cargo test -p qute-proto --lib group_state::tests::measures -- --nocapture`. Optimized, on
-//! two shared cores: see docs/BENCH.md.
+//! `cargo test -p qute-proto --lib group_state::tests::measures -- --nocapture`.
 
 use std::time::Instant;
 
