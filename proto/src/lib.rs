@@ -20,6 +20,8 @@ pub mod access;
 pub mod batch;
 mod commit_metadata;
 mod error;
+#[doc(hidden)]
+pub mod features;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzz;

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
+use qute_proto::features;
 use qute_proto::ids::ClusterId;
 use qute_proto::v1;
 use qute_proto::v1::cluster_client::ClusterClient;
@@ -38,8 +39,6 @@ use crate::error::{Code, EndpointFailure, Error, Result, cause_of};
 const MAX_FRAME_BYTES: u32 = 256 * 1024;
 /// A frame of this size holds a batch of the default size, which then needs no copy.
 const LARGE_FRAME_BYTES: u32 = 1024 * 1024;
-/// From this feature level on, all brokers send large frames only on fast streams. On a slow one, such a frame outlasts the keep-alive.
-const LARGE_FRAMES_LEVEL: u32 = 5;
 const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
@@ -359,7 +358,7 @@ impl Dialer {
             Error::config(format!("{address} is not an address")).with_cause(&error)
         };
         let frame_bytes = match self.feature_level.load(Ordering::Relaxed) {
-            LARGE_FRAMES_LEVEL.. => LARGE_FRAME_BYTES,
+            features::LARGE_FRAMES.. => LARGE_FRAME_BYTES,
             _ => MAX_FRAME_BYTES,
         };
         Ok(Endpoint::from_shared(format!("http://{address}"))

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use qute_proto::features;
 use qute_proto::topic::{DEAD_LETTERS, has_dead_letters};
 use qute_proto::v1;
 use tracing::warn;
@@ -14,14 +15,14 @@ use crate::record::Record;
 use crate::routing::{Destination, Topic};
 use crate::{env, trace};
 
-/// The feature level that has the setting.
-const LEVEL: u32 = 5;
 /// Work does not depend on a quorum of `__cluster`, so a run waits no longer at its start.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The call that registers a topic, unless none is needed or possible. Its failure is a warning.
 pub(crate) fn registration(shared: &Shared, topic: &Topic) -> Option<BoxFuture<'static, ()>> {
-    if has_dead_letters(&topic.settings).is_some() || shared.routing.view().feature_level < LEVEL {
+    if has_dead_letters(&topic.settings).is_some()
+        || shared.routing.view().feature_level < features::DEAD_LETTERS
+    {
         return None;
     }
     let mut request = v1::AlterTopicRequest {

@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 
+use qute_proto::features;
 use qute_proto::partition::Partitioner;
 use qute_proto::topic::{
     AUTO_COMPACT, DEAD_LETTERS, HISTORY_MS, KAFKA_PREFIX, PARTITIONER, REQUIRE_KEYS, auto_compact,
     is_compacted, log_retention_ms,
 };
 
-use super::metadata::{self, AGENTS_LEVEL};
+use super::metadata;
 use crate::client::Client;
 use crate::error::Result;
 
@@ -26,7 +27,7 @@ impl Consent {
     /// Asks the cluster. It needs no right.
     pub async fn of(client: &Client) -> Result<Self> {
         let head = metadata::head(client).await?;
-        let default = (head.feature_level >= AGENTS_LEVEL).then_some(head.auto_compact);
+        let default = (head.feature_level >= features::AUTO_COMPACT).then_some(head.auto_compact);
         Ok(Self { default })
     }
 

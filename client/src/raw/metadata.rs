@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use qute_proto::features;
 use qute_proto::ids::TopicId;
 use qute_proto::topic::{SNAPSHOT_SUFFIX, check_name, is_compacted};
 use qute_proto::v1;
@@ -21,9 +22,6 @@ use crate::routing::{Destination, read_voters};
 
 /// How long the controller is waited for where another broker's word will do. Partitions serve without it.
 const CONTROLLER_PATIENCE: Duration = Duration::from_secs(1);
-
-/// From this feature level on, there are `auto_compact`, links of snapshot topics, and changes of single `retention_groups`.
-pub(super) const AGENTS_LEVEL: u32 = 5;
 
 /// A topic in the answer of [`list_topics`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,7 +78,7 @@ pub(super) async fn head(client: &Client) -> Result<v1::MetadataResponse> {
 pub async fn list_topics(client: &Client) -> Result<Vec<ListedTopic>> {
     let answer = ask(client, v1::MetadataRequest::default()).await?;
     // Without links, only the name and the retention show what a topic holds.
-    let lacks_links = answer.feature_level < AGENTS_LEVEL;
+    let lacks_links = answer.feature_level < features::AUTO_COMPACT;
     let tables = answer
         .topics
         .iter()

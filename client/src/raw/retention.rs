@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
+use qute_proto::features;
 use qute_proto::topic::{RETENTION_GROUPS, change_retention_groups};
 use qute_proto::v1;
 
-use super::metadata::AGENTS_LEVEL;
 use crate::admin::TopicDescription;
 use crate::client::Client;
 use crate::env;
@@ -57,7 +57,7 @@ fn change<'a>(
                 return routing.refresh_to(present.cluster_index, deadline).await;
             };
             let altered = routing.ask(&controller, deadline, request).await?;
-            if present.feature_level >= AGENTS_LEVEL {
+            if present.feature_level >= features::RETENTION_HOLDS {
                 return routing.refresh_to(altered.cluster_index, deadline).await;
             }
         }
@@ -90,7 +90,7 @@ fn next_request(
         topic_id,
         ..Default::default()
     };
-    if present.feature_level >= AGENTS_LEVEL {
+    if present.feature_level >= features::RETENTION_HOLDS {
         request.add_retention_groups = add.to_vec();
         request.remove_retention_groups = remove.to_vec();
     } else if let Some(groups) = wanted {

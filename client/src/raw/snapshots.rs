@@ -1,9 +1,9 @@
 //! What the topic `NAME.snapshot` is to the table `NAME`, and what a change of `cleanup` has to do with it.
 
+use qute_proto::features;
 use qute_proto::topic::{SNAPSHOT_SUFFIX, is_compacted, requires_keys};
 
 use super::Topic;
-use super::metadata::AGENTS_LEVEL;
 use crate::client::Client;
 use crate::env;
 use crate::error::Result;
@@ -35,7 +35,7 @@ impl Snapshots {
             .metadata(vec![table.to_owned(), name.clone()], deadline)
             .await?;
         let find = |name: &str| answer.topics.iter().find(|it| it.name == name);
-        let has_links = answer.feature_level >= AGENTS_LEVEL;
+        let has_links = answer.feature_level >= features::AUTO_COMPACT;
         Ok(match (find(table), find(&name)) {
             _ if !answer.denied.is_empty() => Self::Unknown,
             (Some(table), None) if has_links && is_compacted(&table.config) => Self::Expected,

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use qute_proto::features;
+
 use super::gather::WorkFindings;
 use super::report::{Check, listed, ok, warn};
 use crate::args::REDRIVE_GROUP;
 use crate::commands::queue::retention::Hold;
-use crate::commands::task::{self, is_archive_group};
+use crate::commands::task::is_archive_group;
 use crate::text::counted;
 use crate::text::shell::quoted;
 
@@ -42,10 +44,10 @@ pub(super) fn all(work: &WorkFindings, level: u32) -> Vec<Check> {
 
 fn unrecorded(group: &str, holds: &[&Hold], level: u32) -> Check {
     let topics = listed(&Vec::from_iter(holds.iter().map(|it| it.topic.clone())));
-    let advice = match level < task::LEVEL {
+    let advice = match level < features::TASKS {
         true => format!(
             "watch the archiver's own metrics; tasks are recorded from feature level {} on",
-            task::LEVEL
+            features::TASKS
         ),
         false => "run `qute agent`, or this release's `qute archive` without --end".to_owned(),
     };

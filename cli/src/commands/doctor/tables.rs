@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use qute_client::{ClusterInfo, TopicDescription};
 use qute_operations::tasks::{Kind, State};
+use qute_proto::features;
 use qute_proto::topic::{
     ENDLESS_RETENTION_MS, SNAPSHOT_SUFFIX, auto_compacts, is_compacted, requires_keys,
 };
@@ -11,7 +12,6 @@ use qute_proto::topic::{
 use super::gather::WorkFindings;
 use super::report::{Check, fail, listed, ok, warn};
 use crate::commands::queue::retention::{Hold, Retention};
-use crate::commands::task;
 
 /// How a table is compacted. Tables that are alike in this are one finding.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -104,14 +104,14 @@ fn finding(upkeep: Upkeep, consents: bool, names: &[String], level: u32) -> Chec
         [name] => (name.clone(), name.as_str()),
         _ => (listed(names), "NAME"),
     };
-    let agent = match (consents, level >= task::LEVEL) {
+    let agent = match (consents, level >= features::AUTO_COMPACT) {
         (true, _) => "a running `qute agent` does the compaction".to_owned(),
         (false, true) => format!(
             "`qute topic alter {name} --set auto_compact=true` lets `qute agent` do the compaction, after which plain consumers see only the retained log"
         ),
         (false, false) => format!(
             "from feature level {} on, auto_compact lets `qute agent` do the compaction",
-            task::LEVEL
+            features::AUTO_COMPACT
         ),
     };
     let fine = |message: String| ok("compaction", &subject, message);

@@ -4,6 +4,7 @@ pub(super) mod report;
 
 use qute_client::{Client, TopicDescription};
 use qute_operations::tasks::{self, Forgetting, Kind, Survey};
+use qute_proto::features;
 
 use crate::args::{ForgetTask, Global, Output, TaskCommand};
 use crate::connection::{connect, explained, optional_cluster_info};
@@ -13,9 +14,6 @@ use crate::progress::waiting;
 use crate::text::counted;
 use crate::text::shell::quoted;
 use report::{Described, Forgotten};
-
-/// The feature level from which a cluster records tasks.
-pub(super) const LEVEL: u32 = 5;
 
 /// Whether a group is an archive's by its name, which is all that shows without a task.
 pub(super) fn is_archive_group(group: &str) -> bool {
@@ -35,10 +33,11 @@ pub(crate) async fn run(command: &TaskCommand, global: &Global) -> Result<Exit, 
     }
     if survey.tasks.is_empty()
         && let Some(info) = optional_cluster_info(&client).await
-        && info.feature_level < LEVEL
+        && info.feature_level < features::TASKS
     {
         say(format_args!(
-            "note: tasks are recorded from feature level {LEVEL} on, and the cluster has level {}",
+            "note: tasks are recorded from feature level {} on, and the cluster has level {}",
+            features::TASKS,
             info.feature_level
         ));
     }

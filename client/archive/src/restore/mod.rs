@@ -24,6 +24,7 @@ use std::time::Duration;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use qute_client::raw::{Consent, Topic};
 use qute_client::{Barrier, Client, KeyRanges, TopicChanges, TopicDescription, TopicId, TopicSpec};
+use qute_proto::features;
 use qute_proto::topic::{RESTORING_RETENTION_MS, is_compacted};
 
 use crate::catalog::Origin;
@@ -37,8 +38,6 @@ use snapshot::Snapshot;
 /// Each holds one object in memory.
 const PARTITIONS_AT_ONCE: usize = 6;
 const ATTEMPTS_MAX: u32 = 10;
-/// The feature level from which logs have first offsets, and take copies.
-const COPIES: u32 = 5;
 const RETENTION_MS: &str = "retention_ms";
 /// It may have been lowered since the records were written.
 const RECORD_BYTES_MAX: &str = "record_bytes_max";
@@ -142,7 +141,7 @@ impl Restore {
             consent,
             present,
             is_linked: origin.is_some(),
-            can_copy: cluster.feature_level >= COPIES,
+            can_copy: cluster.feature_level >= features::COPIES,
             replaces_topic: false,
             is_from_copy: false,
         };

@@ -12,6 +12,7 @@ use futures::future::BoxFuture;
 use jiff::{Timestamp, Unit};
 use qute_client::raw::{Consent, tasks};
 use qute_client::{Client, OffsetQuery, OffsetSpec, TopicDescription};
+use qute_proto::features;
 
 use crate::error::{Error, failure};
 use crate::observer::{Notice, Observer};
@@ -45,7 +46,7 @@ pub fn for_file<'a>(
         notes.into_iter().for_each(|note| observer.notice(note));
         // S25: the cluster can still go back to a release that refuses these fields.
         let info = client.cluster_info().await;
-        if info.map_err(|error| failure(&error))?.feature_level < 4 {
+        if info.map_err(|error| failure(&error))?.feature_level < features::BACKUP_LOGS {
             backup.logs.clear();
             backup.partial = false;
         }
@@ -97,7 +98,9 @@ pub fn for_round(
     Box::pin(async move {
         // S25: the cluster can still go back to a release that reads only the newest backup.
         let info = client.cluster_info().await;
-        if info.map_err(|error| failure(&error).message)?.feature_level < 5 {
+        if info.map_err(|error| failure(&error).message)?.feature_level
+            < features::INCOMPLETE_BACKUPS
+        {
             return Ok((for_archive(client, with_access).await?, Vec::new()));
         }
         let (backup, _) = take(&client, with_access, true)

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use qute_client::Client;
 use qute_client::group::{GroupListing, OffsetCommit, PlannedReset, ResetPlan, ResetTo};
+use qute_proto::features;
 use qute_proto::group_state::has_plan;
 use qute_proto::internal::{CommitMetadata, Field};
 
@@ -33,7 +34,8 @@ pub(super) async fn restore(
     let listed = listed.map_err(|error| failure(&error))?.into_iter();
     let listed = BTreeMap::from_iter(listed.map(|it| (it.group.clone(), it)));
     let info = client.cluster_info().await;
-    let has_level_4 = info.map_err(|error| failure(&error))?.feature_level >= 4;
+    let has_queue_control =
+        info.map_err(|error| failure(&error))?.feature_level >= features::QUEUE_CONTROL;
     let mut items = Vec::new();
     for (name, saved) in &backup.groups {
         let (planned, saved): (SavedOffsets, SavedOffsets) = saved
@@ -55,7 +57,7 @@ pub(super) async fn restore(
                 .is_some_and(|it| std::mem::take(&mut it.members) > 0);
         let metadata = metadata.filter(|_| queue.is_none() && !is_running);
         let restoring = async {
-            match queue.filter(|_| has_level_4) {
+            match queue.filter(|_| has_queue_control) {
                 Some(queue) => queues::restore(client, name, queue, &topics, &offsets, rules).await,
                 None => {
                     restore_group(client, name, present.as_ref(), offsets, metadata, rules).await
@@ -67,7 +69,7 @@ pub(super) async fn restore(
             .await;
         if let Ok((_, notes)) = &mut outcome
             && queue.is_some()
-            && !has_level_4
+            && !has_queue_control
         {
             notes.push("below feature level 4, a queue gets only its offsets: all later jobs run, and it is not paused".to_owned());
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, join_all};
+use qute_proto::features;
 use qute_proto::topic::{RESTORING_RETENTION_MS, history_ms};
 use qute_proto::v1;
 use tracing::debug;
@@ -16,8 +17,6 @@ use crate::routing::{Destination, Topic, TopicsInUse};
 use crate::table::source::Source;
 use crate::trace;
 
-/// From this feature level on, the brokers link snapshot topics to their tables.
-const LINKS_LEVEL: u32 = 5;
 /// A trim frees only closed segments. Large snapshots close them by their size, and small ones by their age.
 const SEGMENT_BYTES: usize = 16 << 20;
 const SEGMENT_MS: &str = "10000";
@@ -174,10 +173,8 @@ async fn check(source: &Source, is_automatic: bool) -> Result<Arc<Topic>> {
 async fn is_unlinked(source: &Source) -> Result<bool> {
     let names = vec![source.snapshots_name.to_string()];
     let answer = source.client.metadata(names, source.deadline()).await?;
-    Ok(
-        answer.feature_level >= LINKS_LEVEL
-            && answer.topics.iter().any(|it| it.table_id.is_empty()),
-    )
+    Ok(answer.feature_level >= features::AUTO_COMPACT
+        && answer.topics.iter().any(|it| it.table_id.is_empty()))
 }
 
 /// An unlinked topic can be somebody else's, whose later records a trim would delete. So only a compactor that was asked for
