@@ -36,7 +36,7 @@ use crate::api::rights::AccessControl;
 use crate::api::{self, server};
 use crate::clock::{Clock, ClusterClock};
 use crate::cluster::{self, Cluster, ClusterConfig, Dependencies};
-use crate::config::{self, Config};
+use crate::config::{self, Config, Settings};
 use crate::consumer_groups::{Coordinators, GroupLimits, GroupReplica};
 use crate::http::{self, StatusSource as _};
 use crate::net::{self, Protocol, Tls, TlsFiles};
@@ -172,8 +172,16 @@ impl Broker {
     ///
     /// # Errors
     /// [`StartError`], with everything released again.
+    pub fn start_with(settings: Settings) -> BoxFuture<'static, Result<Self, StartError>> {
+        Self::start_with_fs(settings, Arc::new(RealFs))
+    }
+
+    /// As [`start_with`](Self::start_with), from the settings that a [`Config`] has.
+    ///
+    /// # Errors
+    /// [`StartError`], with everything released again.
     pub fn start(config: Config) -> BoxFuture<'static, Result<Self, StartError>> {
-        Self::start_on(config, Arc::new(RealFs))
+        Self::start_with(config.into())
     }
 
     /// As [`start`](Self::start), with the data directory on `fs`. Certificates and the audit log are
@@ -185,10 +193,19 @@ impl Broker {
         config: Config,
         fs: Arc<dyn Fs>,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
-        Box::pin(Self::open(config, fs))
+        Self::start_with_fs(config.into(), fs)
     }
 
-    async fn open(config: Config, fs: Arc<dyn Fs>) -> Result<Self, StartError> {
+    /// For the simulation.
+    #[doc(hidden)]
+    pub fn start_with_fs(
+        settings: Settings,
+        fs: Arc<dyn Fs>,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(Self::open(settings, fs))
+    }
+
+    async fn open(config: Settings, fs: Arc<dyn Fs>) -> Result<Self, StartError> {
         config.check()?;
         let sockets = Sockets::bind(&config).await?;
         // First, because opening the data directory counts damage.
@@ -523,7 +540,7 @@ async fn some(watched: &mut watch::Receiver<Option<String>>) -> String {
     }
 }
 
-fn open_audit_log(config: &Config) -> Result<AuditLog, StartError> {
+fn open_audit_log(config: &Settings) -> Result<AuditLog, StartError> {
     let path = &config.audit_log;
     if path.as_os_str().is_empty() {
         return Ok(AuditLog::default());
@@ -534,7 +551,10 @@ fn open_audit_log(config: &Config) -> Result<AuditLog, StartError> {
     })
 }
 
-async fn load_certificates(config: &Config, sockets: &Sockets) -> Result<Option<Tls>, StartError> {
+async fn load_certificates(
+    config: &Settings,
+    sockets: &Sockets,
+) -> Result<Option<Tls>, StartError> {
     if config.insecure {
         tracing::warn!(
             "--insecure: connections need no encryption, and everybody may do everything"
@@ -557,7 +577,7 @@ async fn load_certificates(config: &Config, sockets: &Sockets) -> Result<Option<
 }
 
 async fn open_store(
-    config: &Config,
+    config: &Settings,
     fs: Arc<dyn Fs>,
     handles: FileHandles,
 ) -> Result<Store, StartError> {
@@ -579,7 +599,7 @@ fn count(setting: u64) -> usize {
     usize::try_from(setting).unwrap_or(usize::MAX)
 }
 
-fn group_limits(config: &Config) -> GroupLimits {
+fn group_limits(config: &Settings) -> GroupLimits {
     GroupLimits {
         groups_max: count(config.groups_max),
         members_max: count(config.group_members_max),

@@ -8,8 +8,10 @@
 //! | --- | --- |
 //! | `config/sources.rs` | reading the file, the environment and the flags |
 //! | `config/address.rs` | `HOST:PORT`: checking, resolving |
+//! | `config/released.rs` | [`Config`], which cannot grow |
 
 mod address;
+mod released;
 mod sources;
 
 use std::path::PathBuf;
@@ -17,6 +19,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use address::{host, is_any_address, is_loopback, resolve};
+pub use released::Config;
 
 /// Invalid configuration. Each message names the setting and the fix.
 #[derive(Debug, thiserror::Error)]
@@ -55,12 +58,18 @@ fn least(production: u64, simulated: u64) -> u64 {
     }
 }
 
-/// The settings of one broker. Name those that you change, and take the others from `..Config::default()`.
-// A program may also name all fields, so another field would break it, as would `non_exhaustive`. A new setting needs a second
-// type with private fields, and a way to start a broker with both.
+/// The settings of one broker, for [`Broker::start_with`](crate::Broker::start_with). Later releases add fields, so begin
+/// with the defaults:
+///
+/// ```
+/// let mut settings = qute_broker::Settings::default();
+/// settings.listen = "127.0.0.1:0".to_owned();
+/// assert!(settings.check().is_ok());
+/// ```
+#[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Config {
+pub struct Settings {
     /// A display name. It need not be unique.
     pub name: String,
     /// The data directory; one broker per directory.
@@ -128,7 +137,7 @@ pub struct Config {
     pub group_session_timeout_min_ms: u64,
 }
 
-impl Default for Config {
+impl Default for Settings {
     fn default() -> Self {
         Self {
             name: gethostname::gethostname().to_string_lossy().into_owned(),
@@ -166,7 +175,7 @@ impl Default for Config {
     }
 }
 
-impl Config {
+impl Settings {
     /// Checks ranges and addresses.
     ///
     /// # Errors

@@ -1,6 +1,6 @@
 //! The Qute broker: hosts Raft-replicated partition logs and gossips metadata.
 //!
-//! Programs embed a broker with [`Broker`], [`Config`] and [`StartError`]. Inside, each layer uses
+//! Programs embed a broker with [`Broker`], [`Settings`] and [`StartError`]. Inside, each layer uses
 //! only those listed before it:
 //!
 //! | layer | holds |
@@ -44,4 +44,4 @@ pub use cluster::metadata::features::level_max as feature_level_max;
 pub use cluster::recovery::{RecoveryError, RecoveryOutcome, RecoveryPlan};
 #[doc(hidden)]
 pub use cluster::restore::accept_restored;
-pub use config::Config;
+pub use config::{Config, Settings};

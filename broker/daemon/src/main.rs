@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
-use qute_broker::{Broker, Config};
+use qute_broker::{Broker, Settings};
 use tokio::signal::unix::{SignalKind, signal};
 
 #[global_allocator]
@@ -181,7 +181,7 @@ fn main() -> ExitCode {
         return ExitCode::from(2);
     }
     let file = args.config.take();
-    let config = match Config::load(file.as_deref(), std::env::vars_os(), args.settings()) {
+    let config = match Settings::load(file.as_deref(), std::env::vars_os(), args.settings()) {
         Ok(config) => config,
         Err(error) => {
             systemd::failed(&error);
@@ -227,7 +227,7 @@ fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
 /// How long a broker may take to stop in order.
 const STOP_DEADLINE: std::time::Duration = std::time::Duration::from_secs(25);
 
-async fn run(config: Config, log: log::Format) -> ExitCode {
+async fn run(config: Settings, log: log::Format) -> ExitCode {
     let (mut terminate, mut interrupt, mut hangup) = match (
         signal(SignalKind::terminate()),
         signal(SignalKind::interrupt()),
@@ -240,7 +240,7 @@ async fn run(config: Config, log: log::Format) -> ExitCode {
         }
     };
     let broker = tokio::select! {
-        started = Broker::start(config) => match started {
+        started = Broker::start_with(config) => match started {
             Ok(broker) => broker,
             Err(error) => {
                 systemd::failed(&error);

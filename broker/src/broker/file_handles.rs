@@ -5,7 +5,7 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::config::Config;
+use crate::config::Settings;
 
 /// For the runtime, sockets to other brokers, the HTTP port, and files that are open for moments only.
 const RESERVE: usize = 64;
@@ -25,7 +25,7 @@ pub(super) struct FileHandles {
 impl FileHandles {
     /// Raises the limit of the process as far as it may, and divides what there is. The settings limit
     /// each number, too.
-    pub(super) fn divide(config: &Config) -> Self {
+    pub(super) fn divide(config: &Settings) -> Self {
         let wanted = Self {
             replicas: super::count(config.replicas_max),
             sealed_segments: super::count(config.open_files_max),

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use qute_env::net::{TcpListener, UdpSocket};
 
 use super::StartError;
-use crate::config::{self, Config};
+use crate::config::{self, Settings};
 
 /// Connections that wait to be accepted. The clients of a restarted broker come back all at once.
 const BACKLOG: u32 = 1024;
@@ -28,7 +28,7 @@ pub(crate) struct Sockets {
 impl Sockets {
     /// # Errors
     /// An address that does not resolve or can't be bound.
-    pub(crate) async fn bind(config: &Config) -> Result<Self, StartError> {
+    pub(crate) async fn bind(config: &Settings) -> Result<Self, StartError> {
         let grpc = bind_tcp("gRPC", "listen", &config.listen)?;
         let bound = local(&grpc, &config.listen, "gRPC", "listen")?;
         let advertise = if config.advertise.is_empty() {

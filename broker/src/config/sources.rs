@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
 
-use super::{Config, Error, invalid};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::{Error, Settings, invalid};
 
 /// Environment variables that begin with `QUTE_` and belong to other programs, to the daemon's log
 /// and to the choice of the settings file.
@@ -22,7 +25,7 @@ const CLIENT_PREFIX: &str = "QUTE_CLIENT_";
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-impl Config {
+impl Settings {
     /// Reads the settings from all sources. `flags` are pairs of a setting's name and its value.
     ///
     /// # Errors
@@ -32,50 +35,59 @@ impl Config {
         environment: impl IntoIterator<Item = (OsString, OsString)>,
         flags: impl IntoIterator<Item = (&'static str, String)>,
     ) -> Result<Self, Error> {
-        let mut table = match file {
-            Some(path) => read_file(path)?,
-            None => toml::Table::new(),
-        };
-        let kinds = toml::Table::try_from(Self::default())
-            .map_err(|e| invalid("defaults", e.to_string()))?;
-        for (variable, value) in environment {
-            // The names of all settings are ASCII.
-            let Some(variable) = variable.to_str() else {
-                continue;
-            };
-            let Some(key) = variable.strip_prefix("QUTE_") else {
-                continue;
-            };
-            if FOREIGN_VARIABLES.contains(&variable) || variable.starts_with(CLIENT_PREFIX) {
-                continue;
-            }
-            let Some(text) = value.to_str() else {
-                return Err(invalid(variable, "the value is not valid UTF-8"));
-            };
-            if is_from_kubernetes(key, text) {
-                continue;
-            }
-            set(
-                &mut table,
-                &kinds,
-                &key.to_ascii_lowercase(),
-                text,
-                variable,
-            )?;
-        }
-        for (key, text) in flags {
-            let flag = format!("--{}", key.replace('_', "-"));
-            set(&mut table, &kinds, key, &text, &flag)?;
-        }
-        let config: Self = table
-            .try_into()
-            .map_err(|e: toml::de::Error| invalid("settings", e.to_string()))?;
-        config.check()?;
-        Ok(config)
+        let settings: Self = read(file, environment, flags)?;
+        settings.check()?;
+        Ok(settings)
     }
 }
 
-fn read_file(path: &Path) -> Result<toml::Table, Error> {
+/// The fields of `T` are the known keys.
+pub(super) fn read<T: Default + Serialize + DeserializeOwned>(
+    file: Option<&Path>,
+    environment: impl IntoIterator<Item = (OsString, OsString)>,
+    flags: impl IntoIterator<Item = (&'static str, String)>,
+) -> Result<T, Error> {
+    let mut table = match file {
+        Some(path) => read_file::<T>(path)?,
+        None => toml::Table::new(),
+    };
+    let kinds =
+        toml::Table::try_from(T::default()).map_err(|e| invalid("defaults", e.to_string()))?;
+    for (variable, value) in environment {
+        // The names of all settings are ASCII.
+        let Some(variable) = variable.to_str() else {
+            continue;
+        };
+        let Some(key) = variable.strip_prefix("QUTE_") else {
+            continue;
+        };
+        if FOREIGN_VARIABLES.contains(&variable) || variable.starts_with(CLIENT_PREFIX) {
+            continue;
+        }
+        let Some(text) = value.to_str() else {
+            return Err(invalid(variable, "the value is not valid UTF-8"));
+        };
+        if is_from_kubernetes(key, text) {
+            continue;
+        }
+        set(
+            &mut table,
+            &kinds,
+            &key.to_ascii_lowercase(),
+            text,
+            variable,
+        )?;
+    }
+    for (key, text) in flags {
+        let flag = format!("--{}", key.replace('_', "-"));
+        set(&mut table, &kinds, key, &text, &flag)?;
+    }
+    table
+        .try_into()
+        .map_err(|e: toml::de::Error| invalid("settings", e.to_string()))
+}
+
+fn read_file<T: DeserializeOwned>(path: &Path) -> Result<toml::Table, Error> {
     let text = qute_input::file::read_text(path, FILE_BYTES_MAX).map_err(|source| Error::Read {
         path: path.to_owned(),
         source,
@@ -99,7 +111,7 @@ fn read_file(path: &Path) -> Result<toml::Table, Error> {
             plain.replace_range(value.span(), &number.to_string());
         }
     }
-    toml::from_str::<Config>(&plain).map_err(wrong)?;
+    toml::from_str::<T>(&plain).map_err(wrong)?;
     toml::from_str(&plain).map_err(wrong)
 }
 

@@ -8,13 +8,13 @@ fn load(
     file: Option<&str>,
     env: &[(&str, &str)],
     flags: &[(&'static str, &str)],
-) -> Result<Config, Error> {
+) -> Result<Settings, Error> {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("qute.toml");
     if let Some(text) = file {
         std::fs::write(&path, text).unwrap();
     }
-    Config::load(
+    Settings::load(
         file.map(|_| path.as_path()),
         env.iter().map(|(k, v)| (k.into(), v.into())),
         flags.iter().map(|(k, v)| (*k, (*v).to_owned())),
@@ -36,7 +36,7 @@ fn load_without_sources_gives_the_defaults() {
         &[],
     )
     .unwrap();
-    assert_eq!(config, Config::default());
+    assert_eq!(config, Settings::default());
     assert_eq!(config.listen, "127.0.0.1:7700");
 }
 
@@ -104,7 +104,7 @@ fn load_passes_over_variables_that_kubernetes_makes_for_services() {
         ("QUTE_HTTP_PORT", "tcp://10.96.0.8:7780"),
         ("QUTE_GOSSIP_PORT_7700_UDP_ADDR", "10.96.0.9"),
     ];
-    assert_eq!(load(None, &env, &[]).unwrap(), Config::default());
+    assert_eq!(load(None, &env, &[]).unwrap(), Settings::default());
     // Written by a person who looks for the setting `listen`.
     let error = load(None, &[("QUTE_PORT", "7700")], &[]).unwrap_err();
     assert!(error.to_string().contains("no setting is called `port`"));
@@ -115,11 +115,11 @@ fn load_variable_that_is_not_utf8_is_an_error_only_if_it_is_a_setting() {
     use std::os::unix::ffi::OsStringExt as _;
     let load = |name: &str| {
         let value = OsString::from_vec(vec![b'a', 0xff]);
-        Config::load(None, [(name.into(), value)], [])
+        Settings::load(None, [(name.into(), value)], [])
     };
     let error = load("QUTE_RACK").unwrap_err().to_string();
     assert!(error.contains("QUTE_RACK"), "{error}");
-    assert_eq!(load("HOME").unwrap(), Config::default());
+    assert_eq!(load("HOME").unwrap(), Settings::default());
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn sizes_and_durations_take_units_in_a_file_saved_on_windows_and_in_variables() 
         )
         .unwrap();
         let variables = [("QUTE_COPY_BYTES_PER_SECOND".into(), "1.5 GiB".into())];
-        Config::load(Some(file.path()), variables, [])
+        Settings::load(Some(file.path()), variables, [])
     };
     let config =
         load("segment_bytes = \"64MiB\"\nrack = \"1g\"\nbroker_lost_after_ms = '5m'\n").unwrap();
@@ -170,5 +170,35 @@ fn sizes_and_durations_take_units_in_a_file_saved_on_windows_and_in_variables() 
     ] {
         let error = load(text).unwrap_err().to_string();
         assert!(error.contains(says), "{error}");
+    }
+}
+
+#[test]
+fn released_config_has_the_defaults_of_the_settings() {
+    assert_eq!(Settings::from(Config::default()), Settings::default());
+}
+
+#[test]
+fn released_config_loads_and_refuses_as_the_settings_do() {
+    let variables = |value: &str| [("QUTE_SEGMENT_BYTES".into(), value.into())];
+    let flags = || [("rack", "r1".to_owned())];
+    let config = Config::load(None, variables("2MiB"), flags()).unwrap();
+    assert_eq!(
+        (config.segment_bytes, config.rack.as_str()),
+        (2 << 20, "r1")
+    );
+    assert_eq!(
+        Settings::from(config),
+        Settings::load(None, variables("2MiB"), flags()).unwrap()
+    );
+    for refused in ["1", "much"] {
+        assert_eq!(
+            Config::load(None, variables(refused), [])
+                .unwrap_err()
+                .to_string(),
+            Settings::load(None, variables(refused), [])
+                .unwrap_err()
+                .to_string()
+        );
     }
 }

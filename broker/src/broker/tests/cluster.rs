@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
 use super::super::Broker;
-use crate::config::Config;
+use crate::config::Settings;
 use crate::wait::{LONG, found};
 
 /// Below the ports that the kernel gives to outgoing connections, above those of `tests/kit/src/ports.rs`.
@@ -39,18 +39,18 @@ pub(super) async fn connect(address: &str) -> Channel {
 /// The brokers of one cluster; `None` while one is stopped.
 pub(super) struct TestCluster {
     pub(super) brokers: Vec<Option<Broker>>,
-    pub(super) configs: Vec<Config>,
+    pub(super) configs: Vec<Settings>,
     _dir: TempDir,
 }
 
 impl TestCluster {
     /// Three brokers, formed and ready. `adjust` changes the settings of each before it starts.
-    pub(super) async fn start(adjust: impl Fn(usize, &mut Config)) -> Self {
+    pub(super) async fn start(adjust: impl Fn(usize, &mut Settings)) -> Self {
         Self::of_size(3, adjust).await
     }
 
     /// As [`start`](Self::start), with another number of brokers.
-    pub(super) async fn of_size(brokers: u32, adjust: impl Fn(usize, &mut Config)) -> Self {
+    pub(super) async fn of_size(brokers: u32, adjust: impl Fn(usize, &mut Settings)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let ports: Vec<u16> = (0..brokers).map(|_| free_port()).collect();
         let seeds: Vec<String> = ports
@@ -58,20 +58,20 @@ impl TestCluster {
             .map(|port| format!("127.0.0.1:{port}"))
             .collect();
         let config = |(at, address): (usize, &String)| {
-            let mut config = Config {
+            let mut config = Settings {
                 name: format!("b{at}"),
                 data_dir: data_dir(&dir, at),
                 listen: address.clone(),
                 http: String::new(),
                 seeds: seeds.clone(),
                 expect: brokers,
-                ..Config::default()
+                ..Settings::default()
             };
             adjust(at, &mut config);
             config
         };
-        let configs: Vec<Config> = seeds.iter().enumerate().map(config).collect();
-        let starting = configs.iter().cloned().map(Broker::start);
+        let configs: Vec<Settings> = seeds.iter().enumerate().map(config).collect();
+        let starting = configs.iter().cloned().map(Broker::start_with);
         let started = futures::future::join_all(starting).await;
         let cluster = Self {
             brokers: started.into_iter().map(Result::ok).collect(),
@@ -184,7 +184,7 @@ impl TestCluster {
 
     /// Starts a stopped broker again, with the same settings.
     pub(super) async fn restart(&mut self, at: usize) {
-        let broker = Broker::start(self.configs[at].clone()).await.unwrap();
+        let broker = Broker::start_with(self.configs[at].clone()).await.unwrap();
         self.brokers[at] = Some(broker);
     }
 

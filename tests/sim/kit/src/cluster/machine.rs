@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use parking_lot::Mutex;
-use qute_broker::{Broker, Config};
+use qute_broker::{Broker, Settings};
 use qute_log::fs::SimFs;
 use tokio_util::sync::CancellationToken;
 
@@ -46,8 +46,8 @@ struct Daemon {
 }
 
 impl Daemon {
-    async fn main(&self, config: Config, disk: SimFs) -> Result<()> {
-        let start = Broker::start_on(config, Arc::new(disk));
+    async fn main(&self, config: Settings, disk: SimFs) -> Result<()> {
+        let start = Broker::start_with_fs(config, Arc::new(disk));
         let Some(started) = self.sigterm.run_until_cancelled(start).await else {
             return Ok(());
         };
@@ -113,7 +113,7 @@ impl Machine {
         }
         let settings = self.settings.lock().clone().into_iter();
         let variables = settings.map(|(key, value)| (format!("QUTE_{key}").into(), value.into()));
-        let config = Config::load(None, variables, [])?;
+        let config = Settings::load(None, variables, [])?;
         self.power_on();
         let disk = self.disk();
         let process = Process::new(&self.host, &self.name);
