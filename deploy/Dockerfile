@@ -18,6 +18,7 @@ RUN groupadd --gid 10001 qute \
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /out/ /usr/local/bin/
 COPY --chmod=755 deploy/entrypoint /usr/local/bin/qute-entrypoint
+ENV RUST_BACKTRACE=1
 # A number, so that Kubernetes can check runAsNonRoot.
 USER 10001:10001
 # The default data directory is a folder in here, which the broker creates with its own mode.

@@ -1,5 +1,7 @@
 """What only the packages of deploy/package can show."""
 
+import re
+
 import pytest
 
 from manual import BLOCKS
@@ -10,12 +12,24 @@ def test_contents(boot, package, prefix):
     (host,) = boot("one", package=package)
     for program in "qute", "qute-broker":
         assert host.sh(f"command -v {program}") == f"{prefix}/bin/{program}\n"
-        assert ".symtab" not in host.sh(f"readelf --sections {prefix}/bin/{program}")
+        sections = host.sh(f"readelf --sections {prefix}/bin/{program}")
+        assert ".symtab" in sections and ".debug_line" not in sections
         assert "--help" in host.sh(f"MANWIDTH=200 man {program}")
         host.sh(f". {prefix}/share/bash-completion/completions/{program}; complete -p {program}")
         assert "jemalloc" in host.sh(f"cat {prefix}/share/doc/qute/notices/{program}.txt")
     assert host.sh("stat -c %a /etc/qute-agent/agent.{env,toml}") == "600\n644\n"
     host.sh(f"sudo -u qute cat {prefix}/share/doc/qute/docs/DEPLOY.md")
+
+
+@pytest.mark.parametrize("package, block", [("deb", 0), ("archive", 1)])
+def test_backtrace_names_functions_and_with_the_debug_package_also_lines(boot, package, block):
+    (host,) = boot("one", package=package)
+    # tokio panics at this value.
+    panic = "RUST_BACKTRACE=1 TOKIO_WORKER_THREADS=0 qute-broker 2>&1 || true"
+    backtrace = host.sh(panic).split("stack backtrace:")[1]
+    assert "qute_broker::main" in backtrace and ".rs:" not in backtrace
+    host.sh(BLOCKS["DEPLOY#Backtraces"][0].splitlines()[block])
+    assert re.search(r"qute_broker::\w+\n +at \S*broker/daemon/src/main.rs:\d+", host.sh(panic))
 
 
 def test_upgrade_and_removal_keep_settings_and_records(boot):

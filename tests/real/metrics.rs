@@ -72,6 +72,22 @@ fn metrics_exist_from_the_start_count_traffic_and_go_with_their_topic() -> Resul
 }
 
 #[test]
+fn log_in_json_has_the_backtrace_of_a_panic() -> Result<()> {
+    let mut cluster = Cluster::prepare(&bins(), 1)?;
+    let node = cluster.node(0)?;
+    node.set_extra(&["--log-format", "json"]);
+    // tokio panics at this number of threads.
+    node.set_wrap(&["env", "RUST_BACKTRACE=1", "TOKIO_WORKER_THREADS=0"]);
+    cluster.start_one(0)?;
+    ensure!(cluster.node(0)?.wait_end(Duration::from_secs(30))? == Some(101));
+    let panic: serde_json::Value = serde_json::from_str(&cluster.nodes[0].log()?)?;
+    let has = |field: &str, text: &str| panic[field].as_str().is_some_and(|it| it.contains(text));
+    ensure!(has("message", "TOKIO_WORKER_THREADS"), "{panic}");
+    ensure!(has("backtrace", "::main"), "{panic}");
+    Ok(())
+}
+
+#[test]
 fn log_in_json_has_an_object_on_each_line_also_for_the_last_words() -> Result<()> {
     let mut cluster = Cluster::prepare(&bins(), 1)?;
     cluster.node(0)?.set_extra(&["--log-format", "json"]);

@@ -4,10 +4,12 @@
 //! contains, and nobody can fill the disk with warnings: the same one appears once a minute, and no
 //! place in the code logs more than [`WARNINGS_MAX`] different ones in that time.
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::collections::HashMap;
 use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, IsTerminal as _, Write};
+use std::panic::PanicHookInfo;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -77,9 +79,19 @@ pub(crate) fn start(filter: Option<&str>, format: Format) -> Result<(), String> 
         })
         .init();
     if format == Format::Json {
-        std::panic::set_hook(Box::new(move |panic| format.last_words(panic)));
+        std::panic::set_hook(Box::new(log_panic));
     }
     Ok(())
+}
+
+/// Writes a panic as JSON, whatever the filter selects. It has the field `backtrace` if `RUST_BACKTRACE` is set.
+fn log_panic(panic: &PanicHookInfo<'_>) {
+    let backtrace = Backtrace::capture();
+    let backtrace =
+        (backtrace.status() == BacktraceStatus::Captured).then(|| backtrace.to_string());
+    tracing::subscriber::with_default(tracing_subscriber::registry().with(json()), || {
+        tracing::error!(backtrace, "{panic}");
+    });
 }
 
 /// Writes each event with its inner line breaks escaped. The formatter hands over whole events, and it
