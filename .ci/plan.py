@@ -80,6 +80,7 @@ def release() -> list[Part]:
         ),
         # These take the CPU time that linking and the suites leave. They lock cargo out of target/debug.
         Part("features", ".ci/parts/features", with_manual, lane=BACKGROUND),
+        Part("portable/check", "tests/portable/check", RUST, lane=BACKGROUND),
         Part("crates", ".ci/parts/crates", with_manual, lane=BACKGROUND),
         previous,
         Part("semver", ".ci/parts/semver", RUST, lane=BACKGROUND),
@@ -117,6 +118,7 @@ def release() -> list[Part]:
             also(python, "tests/frameworks"),
             PACKAGES,
         ),
+        Part("portable/run", "tests/portable/run", RUST),
         Part("mixed/test", "tests/mixed-releases", RUST, (previous,)),
     ]
 

@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::exit::{CommandError, Exit};
+use crate::platform;
 
 /// `timeout` signals its child and then its process group. So soon, the same signal is no second one.
 const ECHO: Duration = Duration::from_millis(250);
@@ -43,10 +44,8 @@ impl Interrupt {
 
     /// Also takes over SIGHUP, unless it is ignored, as under `nohup`.
     pub(crate) fn listen_with_hang_up() -> Result<Self, CommandError> {
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-        match ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()) {
-            Some(mask) if mask & 1 == 0 => Self::listen_to(&[
+        match platform::is_ignored(libc::SIGHUP) {
+            Ok(false) => Self::listen_to(&[
                 SignalKind::interrupt(),
                 SignalKind::terminate(),
                 SignalKind::hangup(),

@@ -21,6 +21,7 @@
 //! | [`progress`] | signs of life while something takes long |
 //! | [`suggest`] | which name was meant by one that doesn't exist |
 //! | [`interrupt`] | SIGINT and SIGTERM |
+//! | `platform` | what differs between Linux and macOS |
 //! | [`logging`] | what the libraries underneath say |
 //! | [`exit`] | exit codes and the line an error becomes |
 //!
@@ -42,6 +43,7 @@ pub mod lines;
 pub mod logging;
 mod mixed_clusters;
 pub mod output;
+mod platform;
 pub mod port;
 pub mod progress;
 #[cfg(test)]

@@ -14,6 +14,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 use tokio::sync::oneshot;
 
 use crate::exit::{CommandError, Exit};
+use crate::platform::has_hung_up;
 
 /// Buffers are handed over at about this size.
 pub const BUFFER_BYTES: usize = 256 * 1024;
@@ -85,7 +86,7 @@ impl Sink {
         thread::Builder::new()
             .name("stdout-watch".to_owned())
             .spawn(move || {
-                if wait_for_hang_up(&watched) {
+                if has_hung_up(&watched, None) {
                     let _ = left.send(());
                 }
             })?;
@@ -184,23 +185,6 @@ fn write_all(out: &mut File, mut bytes: &[u8]) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Blocks until the other end is gone. Files never report that.
-fn wait_for_hang_up(fd: &OwnedFd) -> bool {
-    loop {
-        // Asked for nothing, poll reports errors and hang-ups only.
-        let mut fds = [PollFd::new(fd, PollFlags::empty())];
-        match poll(&mut fds, None) {
-            Ok(_) => {
-                return fds
-                    .iter()
-                    .any(|fd| fd.revents().intersects(PollFlags::ERR | PollFlags::HUP));
-            }
-            Err(rustix::io::Errno::INTR) => {}
-            Err(_) => return false,
-        }
-    }
 }
 
 #[cfg(test)]

@@ -24,6 +24,7 @@
 
 pub mod control;
 pub mod latency;
+mod platform;
 pub mod read;
 pub mod report;
 pub mod schedule;

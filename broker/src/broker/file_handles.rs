@@ -3,8 +3,6 @@
 //! Without a handle, a replica cannot begin its next segment. So replicas come first, and the number of
 //! everything else that holds handles is limited.
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
 use crate::config::Settings;
 
 /// For the runtime, sockets to other brokers, the HTTP port, and files that are open for moments only.
@@ -67,18 +65,11 @@ fn raise_limit() -> usize {
     if qute_env::simulation::is_active() {
         return usize::MAX;
     }
-    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let raised = Rlimit {
-        current: maximum,
-        maximum,
-    };
-    let limit = match setrlimit(Resource::Nofile, raised) {
-        Ok(()) => maximum,
-        Err(error) => {
-            tracing::warn!(%error, "cannot raise the limit of open files");
-            current
-        }
-    };
+    // On macOS, the hard limit is infinite, and the kernel has another one.
+    let limit = rlimit::increase_nofile_limit(u64::MAX).or_else(|error| {
+        tracing::warn!(%error, "cannot raise the limit of open files");
+        rlimit::Resource::NOFILE.get_soft()
+    });
     limit.map_or(usize::MAX, super::count)
 }
 

@@ -9,6 +9,7 @@
 //! One task accepts connections, and each connection has a task for its one request. Their number and
 //! their time are limited, so that nobody can fill the memory with answers that he does not read.
 
+mod platform;
 mod recorder;
 
 use std::convert::Infallible;
@@ -164,7 +165,7 @@ fn respond<B>(
         "/metrics" => match metrics {
             Some(handle) => {
                 let mut scrape = status.samples();
-                recorder::add_process(&mut scrape);
+                platform::add_process(&mut scrape);
                 text(StatusCode::OK, format!("{}{scrape}", handle.render()))
             }
             None => text(

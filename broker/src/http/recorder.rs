@@ -3,7 +3,6 @@
 use std::sync::OnceLock;
 
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
-use qute_metrics::Scrape;
 use qute_metrics::broker::*;
 
 const CALL_BUCKETS_SECONDS: &[f64] = &[
@@ -25,26 +24,4 @@ pub fn recorder() -> Result<PrometheusHandle, String> {
     };
     let handle = HANDLE.get_or_init(|| install().map_err(|error| error.to_string()));
     handle.clone()
-}
-
-/// Adds what the operating system reports of the process.
-pub(super) fn add_process(scrape: &mut Scrape) {
-    let process = metrics_process::collector::collect();
-    if let Some(seconds) = process.cpu_seconds_total {
-        scrape.add(&PROCESS_CPU_SECONDS, [], seconds);
-    }
-    for (metric, value) in [
-        (
-            &PROCESS_RESIDENT_MEMORY_BYTES,
-            process.resident_memory_bytes,
-        ),
-        (&PROCESS_OPEN_FDS, process.open_fds),
-        (&PROCESS_MAX_FDS, process.max_fds),
-        (&PROCESS_THREADS, process.threads),
-        (&PROCESS_START_TIME_SECONDS, process.start_time_seconds),
-    ] {
-        if let Some(value) = value {
-            scrape.add(metric, [], value);
-        }
-    }
 }

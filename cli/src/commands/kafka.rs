@@ -8,7 +8,7 @@ use bytes::Bytes;
 use hyper::StatusCode;
 use qute_client::ErrorKind;
 use qute_kafka::{Address, Certificate, Config, Gateway, Monitor, StartError};
-use rustix::process::{Resource, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit};
 use tokio_util::sync::CancellationToken;
 
 use super::exporter::server;
@@ -152,10 +152,8 @@ fn readiness(ready: Result<(), String>, degraded: Option<&str>) -> (StatusCode, 
 
 /// The usual soft limit is 1,024 files.
 fn raise_file_limit(connections: usize) {
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
     // If this fails, the warning names the limit that stays.
-    let _ = setrlimit(Resource::Nofile, limit);
+    let _ = rlimit::increase_nofile_limit(u64::MAX);
     if let Some(files) = getrlimit(Resource::Nofile)
         .current
         .filter(|it| *it <= connections as u64)

@@ -11,7 +11,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixDatagram;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, Weak, mpsc};
+use std::sync::{Arc, Condvar, Mutex, Weak, mpsc};
 use std::time::Duration;
 
 use pyo3::prelude::*;
@@ -145,12 +145,21 @@ extern "C" fn before_fork() {
     let Some(process) = Process::started() else {
         return;
     };
-    let ((rest, resting), (resume, resumed)) = (mpsc::channel(), mpsc::channel());
+    // A channel would park this thread. On macOS, that takes a semaphore which does not survive the fork, so the child
+    // could not fork again.
+    let resting = Arc::new((Mutex::new(false), Condvar::new()));
+    let rest = Arc::clone(&resting);
+    let (resume, resumed) = mpsc::channel();
     process.runtime.spawn(async move {
-        let _ = rest.send(());
+        *lock(&rest.0) = true;
+        rest.1.notify_one();
         let _ = resumed.recv();
     });
-    let _ = resting.recv_timeout(REST_TIMEOUT);
+    drop(
+        resting
+            .1
+            .wait_timeout_while(lock(&resting.0), REST_TIMEOUT, |is_resting| !*is_resting),
+    );
     let _ = RESUME.try_with(|it| it.set(Some(Local::new(resume))));
 }
 

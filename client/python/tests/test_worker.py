@@ -19,6 +19,7 @@ PROGRAM = Path(sys.executable).with_name("qute-worker")
 MANUAL = (ROOT / "docs/PYTHON-JOBS.md").read_text().split("\n## The worker program")[1].split("\n## ")[0]
 long = pytest.mark.release
 both_modes = pytest.mark.parametrize("mode", ["--processes=1", pytest.param("--threads=1", marks=long)])
+both_systems = pytest.mark.parametrize("start", ["linux", "macos"], indirect=True)
 
 
 class Worker(Process):
@@ -36,12 +37,16 @@ class Worker(Process):
 
 
 @pytest.fixture
-def start(cluster, topic, tmp_path):
+def start(request, cluster, topic, tmp_path):
+    site = tmp_path / "site"
+    site.mkdir()
+    if getattr(request, "param", None) == "macos":
+        shutil.copy(Path(__file__).with_name("as_macos.py"), site / "sitecustomize.py")
     shutil.copy(Path(__file__).with_name("worker_jobs.py"), tmp_path / "shop.py")
     workers = []
 
     def start(flags, handler="shop:handle", program=(PROGRAM,), topic=topic):
-        alone = ["env", "--default-signal", "setsid"]
+        alone = ["env", "--default-signal", f"PYTHONPATH={site}", "setsid"]
         command = [*alone, *program, handler, "-b", cluster.bootstrap, "-t", topic, *flags.split()]
         workers.append(Worker(tmp_path / f"worker{len(workers)}", command))
         return workers[-1]
@@ -73,6 +78,7 @@ def until_gone(*pids):
 
 
 @pytest.mark.parametrize("source", ["--queue", pytest.param("--group", marks=long)])
+@both_systems
 def test_bad_jobs_cost_only_their_own_attempts(start, send, client, name, dead_letters, source):
     send("wait", "die", "exit", "refuse", "unawaited", "fork")
     worker = start(f"{source}={name} --processes=2 --attempts-max=2 --dead-letters={dead_letters} --setup=shop:set_up")
@@ -87,6 +93,7 @@ def test_bad_jobs_cost_only_their_own_attempts(start, send, client, name, dead_l
     assert re.search(rf"shop: process \d+ was killed by SIGKILL in attempt 1 at {name}/0 offset 1", worker.log())
 
 
+@both_systems
 def test_late_process_is_killed_with_its_children_and_replaced(start, send):
     send("hang", "good")
     worker = start("--processes=1 --attempt-timeout=1s --attempts-max=1")
@@ -107,6 +114,7 @@ def test_late_process_is_killed_with_its_children_and_replaced(start, send):
         pytest.param("--threads=1", "shop:handle_async", marks=long),
     ],
 )
+@both_systems
 def test_killed_worker_leaves_no_process_and_loses_no_output(start, send, client, topic, dead_letters, mode, handler):
     client.send(topic, os.urandom(500_000), key="copy", headers=[("a", "1"), ("a", None)])
     send("delegate", "exit", "hang")
@@ -120,6 +128,7 @@ def test_killed_worker_leaves_no_process_and_loses_no_output(start, send, client
 
 
 @both_modes
+@both_systems
 def test_sigterm_to_all_processes_lets_the_job_finish(start, send, client, topic, tmp_path, mode):
     send("wait", "good")
     worker = start(f"{mode} --liveness-file=alive")

@@ -11,6 +11,7 @@
 //! - after a failed sync the file must not be trusted again: a second sync proves nothing.
 
 mod interface;
+mod platform;
 mod real;
 mod sim;
 mod unreadable;

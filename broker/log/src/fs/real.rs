@@ -9,10 +9,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustix::buffer::spare_capacity;
-use rustix::fs::{Advice, FallocateFlags, FlockOperation, fadvise, fallocate, flock, statvfs};
+use rustix::fs::{FlockOperation, flock, statvfs};
 use rustix::io::{pread, pwritev};
 
-use super::interface::{DirEntry, File, Fs, LockGuard, Space};
+use super::interface::{DirEntry, File, Fs, LockGuard, Space, append_noise};
+use super::platform;
+
+/// The Finder of macOS puts this file into each folder that it shows, also into one that a container has mounted.
+const FINDER_FILE: &str = ".DS_Store";
 
 /// The real file system.
 #[derive(Debug, Clone, Copy, Default)]
@@ -81,7 +85,7 @@ impl File for RealFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
+        platform::sync_data(&self.0)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
@@ -89,19 +93,19 @@ impl File for RealFile {
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
-        match fallocate(&self.0, FallocateFlags::empty(), 0, len) {
-            Err(rustix::io::Errno::OPNOTSUPP) => super::interface::append_noise(self, len),
-            allocated => Ok(allocated?),
+        if platform::allocate(&self.0, len)? {
+            return Ok(());
         }
+        append_noise(self, len)
     }
 
     fn drop_cache(&self) -> io::Result<()> {
-        Ok(fadvise(&self.0, 0, None, Advice::DontNeed)?)
+        platform::forget_pages(&self.0, 0, None)
     }
 
     fn release_pages(&self, range: Range<u64>) -> io::Result<()> {
         match NonZero::new(range.end.saturating_sub(range.start)) {
-            Some(len) => Ok(fadvise(&self.0, range.start, Some(len), Advice::DontNeed)?),
+            Some(len) => platform::forget_pages(&self.0, range.start, Some(len)),
             None => Ok(()),
         }
     }
@@ -135,6 +139,8 @@ impl Fs for RealFs {
     }
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        // If it stays, the next call fails.
+        let _ = fs::remove_file(path.join(FINDER_FILE));
         fs::remove_dir(path)
     }
 
@@ -153,12 +159,13 @@ impl Fs for RealFs {
                 })
             })
             .collect::<io::Result<Vec<_>>>()?;
+        entries.retain(|entry| entry.name != FINDER_FILE);
         entries.sort();
         Ok(entries)
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        fs::File::open(path)?.sync_all()
+        platform::sync_all(&fs::File::open(path)?)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
@@ -196,6 +203,26 @@ mod tests {
         for (len, at, expected) in [(3, 1, "bcd"), (9, 4, "ef"), (0, 1, ""), (2, 7, "")] {
             assert_eq!(file.read_to_vec(len, at).unwrap(), expected.as_bytes());
         }
+    }
+
+    #[test]
+    fn allocate_extends_a_file_to_the_length_and_never_cuts_it() {
+        let file = RealFile(tempfile::tempfile().unwrap());
+        file.0.write_all_at(b"abc", 0).unwrap();
+        for (len, expected) in [(8192, 8192), (12288, 12288), (4096, 12288)] {
+            file.allocate(len).unwrap();
+            assert_eq!(file.len().unwrap(), expected);
+        }
+        assert_eq!(file.read_to_vec(3, 0).unwrap(), b"abc");
+    }
+
+    #[test]
+    fn directory_that_the_finder_has_shown_is_still_empty() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join(".DS_Store"), [1; 6148]).unwrap();
+        assert_eq!(RealFs.read_dir(dir.path()).unwrap(), []);
+        RealFs.remove_dir(dir.path()).unwrap();
+        assert!(!dir.path().exists());
     }
 
     #[test]

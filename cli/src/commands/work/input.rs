@@ -1,7 +1,6 @@
 //! How a record reaches its command. Nothing of it becomes an argument.
 
 use std::ffi::{OsStr, OsString};
-use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::FileExt as _;
@@ -11,7 +10,8 @@ use std::sync::LazyLock;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use qute_client::{ConsumedRecord, RecordHeader};
-use rustix::fs::{MemfdFlags, memfd_create};
+
+use crate::platform::anonymous_file;
 
 /// Of the key, and of all headers. The kernel refuses variables above 128 KiB, and the command could not start.
 const VARIABLE_BYTES_MAX: usize = 32 << 10;
@@ -52,7 +52,7 @@ pub(super) fn pass(record: &ConsumedRecord, command: &mut Command) -> io::Result
     }
     pass_headers(&record.headers, command);
     // With a pipe, a process that survives its worker would take a part of the value for all of it.
-    let file = File::from(memfd_create("record", MemfdFlags::CLOEXEC)?);
+    let file = anonymous_file()?;
     file.write_all_at(record.value.as_deref().unwrap_or_default(), 0)?;
     command.stdin(file);
     Ok(())

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use qute_client::{ConsumedRecord, Failure, HandlerError};
 use qute_proto::batch::RECORD_BYTES_MAX;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::event::Timespec;
 use tokio::io::AsyncReadExt as _;
 use tokio::process::ChildStdout;
 use tokio::time::{sleep, timeout};
@@ -23,6 +23,7 @@ use super::stderr::Stderr;
 use crate::exit::CommandError;
 use crate::interrupt::Interrupt;
 use crate::output::say;
+use crate::platform::has_hung_up;
 
 /// `EX_DATAERR` of sysexits.h.
 const EXIT_GIVE_UP: i32 = 65;
@@ -239,10 +240,7 @@ async fn finish(channels: Channels, job: &str) -> Result<Finished, HandlerError>
 }
 
 fn is_output_closed() -> bool {
-    let stdout = io::stdout();
-    let mut fds = [PollFd::new(&stdout, PollFlags::empty())];
-    // Asked for nothing, poll reports errors and hang-ups only.
-    poll(&mut fds, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+    has_hung_up(io::stdout(), Some(&Timespec::default()))
 }
 
 async fn read_output(stdout: Option<ChildStdout>) -> Result<Vec<u8>, HandlerError> {

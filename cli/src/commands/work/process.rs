@@ -3,19 +3,18 @@
 //! One task reaps all children of the worker, including the orphans that it inherits as process 1.
 
 use std::collections::BTreeMap;
-use std::io::{self, PipeReader, PipeWriter};
-use std::os::fd::AsRawFd;
+use std::io;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Command, ExitStatus};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use rustix::process::{
-    Pid, Resource, Signal, WaitOptions, getrlimit, kill_process_group, setrlimit, wait,
-};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process_group, wait};
 use tokio::process::{ChildStderr, ChildStdout};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
+
+use crate::platform::KillSwitch;
 
 /// Two for its output, and two for its kill switch.
 const FILES_PER_COMMAND: u64 = 4;
@@ -32,7 +31,8 @@ fn leaders() -> MutexGuard<'static, Leaders> {
 
 /// Prepares for so many commands at once. Returns the task that reaps.
 pub(super) fn supervise(commands: u16) -> io::Result<AbortOnDropHandle<()>> {
-    allow_files(OTHER_FILES + FILES_PER_COMMAND * u64::from(commands));
+    // Commands inherit the limit, so it rises no further than needed. If it stays too low, a command fails to start and says why.
+    let _ = rlimit::increase_nofile_limit(OTHER_FILES + FILES_PER_COMMAND * u64::from(commands));
     let mut exits = signal(SignalKind::child())?;
     leaders().get_or_insert_default();
     Ok(AbortOnDropHandle::new(tokio::spawn(async move {
@@ -41,16 +41,6 @@ pub(super) fn supervise(commands: u16) -> io::Result<AbortOnDropHandle<()>> {
             reap();
         }
     })))
-}
-
-/// Commands inherit the limit, so it rises no further than needed.
-fn allow_files(wanted: u64) {
-    let mut limit = getrlimit(Resource::Nofile);
-    if limit.current.is_some_and(|current| current < wanted) {
-        limit.current = Some(limit.maximum.map_or(wanted, |max| max.min(wanted)));
-        // If it stays too low, a command fails to start and says why.
-        let _ = setrlimit(Resource::Nofile, limit);
-    }
 }
 
 fn reap() {
@@ -81,36 +71,6 @@ fn send(group: i32, signal: Signal) {
     }
 }
 
-/// A pipe of which only the worker has the ends. When one end closes, the kernel signals the owner of the other one: here
-/// the command's group, with SIGKILL. That also happens if the worker is killed. A parent-death signal would reach only the
-/// first process.
-struct KillSwitch(PipeReader, PipeWriter);
-
-impl KillSwitch {
-    /// False if the kernel refuses.
-    #[expect(
-        unsafe_code,
-        reason = "neither std nor rustix has F_SETOWN and F_SETSIG"
-    )]
-    fn arm(&self, group: i32) -> bool {
-        const F_SETSIG: libc::c_int = 10;
-        let settings = [
-            (libc::F_SETOWN, -group),
-            (F_SETSIG, libc::SIGKILL),
-            (libc::F_SETFL, libc::O_ASYNC),
-        ];
-        // A process that dies closes its files in no certain order.
-        [self.0.as_raw_fd(), self.1.as_raw_fd()]
-            .into_iter()
-            .all(|end| {
-                // SAFETY: the descriptor is open, and these commands take an integer.
-                settings
-                    .iter()
-                    .all(|&(command, value)| unsafe { libc::fcntl(end, command, value) } == 0)
-            })
-    }
-}
-
 /// Kills its processes when it is dropped.
 pub(super) struct ProcessGroup {
     id: i32,
@@ -127,14 +87,15 @@ pub(super) struct Channels {
 
 impl ProcessGroup {
     pub(super) fn spawn(mut command: Command) -> io::Result<(Self, Channels)> {
-        let (reader, writer) = io::pipe()?;
         let (waiter, exit) = oneshot::channel();
         let (group, child) = {
             let mut leaders = leaders();
             let leaders = leaders.as_mut().ok_or(io::ErrorKind::Interrupted)?;
+            // Under the lock, because macOS marks a pipe as close-on-exec in a second step: another command could inherit it.
+            let pipe = io::pipe()?;
             let child = command.process_group(0).spawn()?;
-            let (id, switch) = (child.id().cast_signed(), KillSwitch(reader, writer));
-            let switch = switch.arm(id).then_some(switch);
+            let id = child.id().cast_signed();
+            let switch = KillSwitch::arm(pipe, id);
             leaders.insert(id, waiter);
             (Self { id, switch }, child)
         };

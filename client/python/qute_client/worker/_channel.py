@@ -5,6 +5,8 @@ import socket
 import struct
 from typing import Any
 
+from .._platform import NO_SIGPIPE
+
 LENGTH = struct.Struct("=I")
 READ_BYTES = 1 << 16
 
@@ -25,7 +27,7 @@ class Channel:
     def flush(self) -> None:
         try:
             while self.unsent:
-                del self.unsent[: self.socket.send(self.unsent, socket.MSG_NOSIGNAL)]
+                del self.unsent[: self.socket.send(self.unsent, NO_SIGPIPE)]
         except BlockingIOError:
             pass
 

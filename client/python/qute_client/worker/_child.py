@@ -21,13 +21,13 @@ from .._client import Client
 from .._errors import QuteError, Timeout
 from .._handlers import Unusable, log_failure
 from .._native import Record
+from .._platform import DUMP_SIGNAL, watch_lifeline
 from .._signals import stopping
 from .._verdict import Verdict
 from ._application import Failed, announce, configure_logging, consumer_of, logger, set_up
 from ._channel import Channel
 from ._handler import Handler
 from ._options import Options, run_settings
-from ._process import DUMP_SIGNAL
 from ._stop import Stop
 
 T = TypeVar("T")
@@ -38,6 +38,7 @@ def main() -> None:
     sys.argv[:] = ["qute-worker"]
     os.set_inheritable(end, False)
     os.set_inheritable(lifeline, False)
+    watch_lifeline(lifeline)
     faulthandler.enable()
     faulthandler.register(DUMP_SIGNAL, chain=True)
     if isinstance(sys.stdout, io.TextIOWrapper):

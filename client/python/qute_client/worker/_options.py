@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Any, TypeAlias
 
 from .._native import SLOTS_MAX, VERSION
+from .._platform import usable_cores
 
 Options: TypeAlias = argparse.Namespace
 
@@ -40,7 +41,7 @@ def parse(argv: Sequence[str] | None, prog: str) -> Options:
     if options.threads and options.jobs_per_process:
         parser.error("--jobs-per-process cannot be combined with --threads")
     if not options.threads and not options.processes:
-        options.processes = min(len(os.sched_getaffinity(0)), DEFAULT_PROCESSES_MAX)
+        options.processes = min(usable_cores(), DEFAULT_PROCESSES_MAX)
     if (options.threads or options.processes) > SLOTS_MAX:
         parser.error(f"a worker runs {SLOTS_MAX} jobs at a time at most")
     return options

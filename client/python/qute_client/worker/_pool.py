@@ -21,6 +21,7 @@ from time import monotonic
 from .._client import Client
 from .._log import forwarder
 from .._native import Job, LoopSocket, Run
+from .._platform import DUMP_SIGNAL
 from .._results import RunReport
 from .._signals import stopping
 from .._verdict import Verdict
@@ -29,7 +30,6 @@ from ._application import Failed, announce, configure_logging, consumer_of, logg
 from ._options import Options, run_settings
 from ._process import (
     CHECK_INTERVAL_S,
-    DUMP_SIGNAL,
     EXIT_TIMEOUT_S,
     RESTART_INTERVAL_S,
     STARTS_MAX,

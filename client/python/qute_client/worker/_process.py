@@ -4,7 +4,6 @@ It is a new interpreter, because a fork would share the application's connection
 session, so a signal to the worker's process group does not reach it, and what a handler starts can be killed with it.
 """
 
-import fcntl
 import json
 import os
 import signal
@@ -15,11 +14,10 @@ from collections.abc import Container
 from contextlib import suppress
 from time import monotonic
 
+from .._platform import arm_lifeline, exit_status
 from ._channel import Channel
 from ._options import Options
 
-# It makes the process print its stacks and die. Unlike SIGABRT, it leaves no core file.
-DUMP_SIGNAL = signal.SIGRTMIN + 7
 # How long the application's exit hooks may take.
 EXIT_TIMEOUT_S = 10.0
 # How often deadlines and exits are checked. A fork of the process may keep its socket open, so that does not tell.
@@ -50,7 +48,7 @@ class Process:
                 start_new_session=True,
             )
             self.pid = self._popen.pid
-            _kill_on_close(watched, self.pid)
+            arm_lifeline(watched, self.pid)
         self.started = monotonic()
         ours.setblocking(False)
         self.channel = Channel(ours)
@@ -58,16 +56,16 @@ class Process:
             self.channel.send(vars(options))
 
     def ending(self) -> str | None:
-        """Say how the process has ended, if it has. It stays a zombie, so that nobody else gets its id before `kill`."""
-        status = os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        """Say how the process has ended, if it has. Its group keeps its id until `kill`."""
+        status = exit_status(self._popen)
         if status is None:
             return None
-        if status.si_code == os.CLD_EXITED:
-            return f"has exited with status {status.si_status}"
+        if status >= 0:
+            return f"has exited with status {status}"
         try:
-            return f"was killed by {signal.Signals(status.si_status).name}"
+            return f"was killed by {signal.Signals(-status).name}"
         except ValueError:
-            return f"was killed by signal {status.si_status}"
+            return f"was killed by signal {-status}"
 
     def kill(self) -> None:
         """Kill what is left of the process group. It does not wait, since a hanging disk can delay even SIGKILL."""
@@ -81,19 +79,9 @@ class Process:
         self._popen.poll()
 
 
-def _kill_on_close(pipe: int, group: int) -> None:
-    """Have the kernel kill the process group when the pipe's other end closes, as it does when the worker is killed.
-
-    A watching thread would need the GIL, and `PR_SET_PDEATHSIG` would spare the processes that a handler has started.
-    """
-    fcntl.fcntl(pipe, fcntl.F_SETOWN, -group)
-    fcntl.fcntl(pipe, fcntl.F_SETSIG, signal.SIGKILL)
-    fcntl.fcntl(pipe, fcntl.F_SETFL, os.O_ASYNC)
-
-
 def reap_orphans(own: Container[int]) -> None:
     """As the first process of a container, the worker inherits the children of killed handlers."""
-    if os.getpid() == 1:
+    if sys.platform == "linux" and os.getpid() == 1:
         with suppress(ChildProcessError):
             while (it := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)) and it.si_pid not in own:
                 os.waitpid(it.si_pid, 0)
