@@ -54,3 +54,10 @@ mod added_in_eb82717 {
     pub mod queue;
     pub mod table;
 }
+
+#[rustfmt::skip]
+#[path = "../../tests/data/releases/034e153/examples"]
+mod added_in_034e153 {
+    pub mod count_carriers;
+    pub mod stats;
+}

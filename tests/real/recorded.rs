@@ -232,3 +232,20 @@ fn s25_data_of_eb82717_open_whole_after_a_crash_with_a_journal() -> Result<()> {
     open_and_check(&mut cluster, "ranges")?;
     cluster.stop()
 }
+
+#[test]
+fn s25_data_of_034e153_open_whole_after_a_clean_stop() -> Result<()> {
+    let mut cluster = unpack("034e153", History::Stopped)?;
+    work::open_and_finish(&mut cluster, 5)?;
+    open_and_check(&mut cluster, "ranges")?;
+    cluster.stop()
+}
+
+#[test]
+fn s25_data_of_034e153_open_whole_after_a_crash_with_a_journal() -> Result<()> {
+    let mut cluster = unpack("034e153", History::Killed)?;
+    ensure!(cluster.node(0)?.dir().join("journal").read_dir()?.count() > 0);
+    work::open_and_finish(&mut cluster, 5)?;
+    open_and_check(&mut cluster, "ranges")?;
+    cluster.stop()
+}
