@@ -11,6 +11,11 @@ pub use playground::{Playground, unused};
 #[cfg(doctest)]
 pub struct Readme;
 
+/// The README of the client's crate.
+#[doc = include_str!("../../client/README.md")]
+#[cfg(doctest)]
+pub struct ClientReadme;
+
 /// The client's cookbook; its Rust code is compiled by `cargo test`.
 #[doc = include_str!("../../docs/CLIENT.md")]
 #[cfg(doctest)]
