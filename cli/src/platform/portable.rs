@@ -5,6 +5,8 @@ use std::io::{self, PipeReader, PipeWriter};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
 
+use rustix::process::{Pid, setpgid};
+
 /// A file without a name, in the temporary directory.
 pub(crate) fn anonymous_file() -> io::Result<File> {
     tempfile::tempfile()
@@ -19,19 +21,28 @@ pub(crate) struct KillSwitch {
 
 impl KillSwitch {
     /// `None` if the shell cannot join the group. The caller reaps the shell, like all its children.
+    #[expect(
+        unsafe_code,
+        reason = "a `trap` in the shell would come too late for a command that signals its group at once"
+    )]
     pub(crate) fn arm((reader, writer): (PipeReader, PipeWriter), group: i32) -> Option<Self> {
-        Command::new("/bin/sh")
-            .args([
-                "-c",
-                "trap '' HUP INT QUIT TERM; read -r line; kill -KILL 0",
-            ])
+        let mut shell = Command::new("/bin/sh");
+        shell
+            .args(["-c", "read -r line; kill -KILL 0"])
             .env_clear()
             .stdin(reader)
             .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .process_group(group)
-            .spawn()
-            .ok()?;
+            .stderr(Stdio::null());
+        // SAFETY: both calls are async-signal-safe, and nothing allocates.
+        unsafe {
+            shell.pre_exec(move || {
+                for signal in [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM] {
+                    libc::signal(signal, libc::SIG_IGN);
+                }
+                Ok(setpgid(None, Pid::from_raw(group))?)
+            });
+        }
+        shell.spawn().ok()?;
         Some(Self { _writer: writer })
     }
 }
@@ -42,6 +53,8 @@ mod tests {
     use std::os::unix::fs::{FileExt as _, MetadataExt as _};
     use std::os::unix::process::ExitStatusExt as _;
 
+    use rustix::process::{Signal, kill_process_group};
+
     use super::*;
 
     #[test]
@@ -50,6 +63,21 @@ mod tests {
         file.write_all_at(b"value", 0).unwrap();
         assert_eq!(io::read_to_string(&mut file).unwrap(), "value");
         assert_eq!(file.metadata().unwrap().nlink(), 0);
+    }
+
+    #[test]
+    fn kill_switch_survives_a_signal_that_the_group_gets_at_once() {
+        let mut command = Command::new("/bin/sh")
+            .args(["-c", "trap '' TERM; echo; exec sleep 60"])
+            .stdout(Stdio::piped())
+            .process_group(0)
+            .spawn()
+            .unwrap();
+        command.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        let switch = KillSwitch::arm(io::pipe().unwrap(), command.id().cast_signed()).unwrap();
+        kill_process_group(Pid::from_child(&command), Signal::TERM).unwrap();
+        drop(switch);
+        assert_eq!(command.wait().unwrap().signal(), Some(libc::SIGKILL));
     }
 
     #[test]
