@@ -234,6 +234,7 @@ mod tests {
                 "encrypted-pkcs8-key.pem",
                 "pkcs8-key.pem: the key has a passphrase",
             ),
+            #[cfg(unix)]
             ("/dev/zero", "key.pem", "/dev/zero: it is larger than 4 MiB"),
         ] {
             let error = load(certificate, key).unwrap_err();

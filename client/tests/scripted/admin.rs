@@ -31,7 +31,9 @@ async fn connect_to_nobody_names_the_cause_for_each_endpoint() {
     let (a, b) = (refused_socket().await, refused_socket().await);
     let began = Instant::now();
     let config = ClientConfig::new(&format!("{a},{b}")).unwrap();
-    let connecting = Client::connect_with(config.call_timeout(Duration::from_millis(300)));
+    // Windows takes two seconds to refuse a connection.
+    let limit = Duration::from_millis(if cfg!(windows) { 3000 } else { 300 });
+    let connecting = Client::connect_with(config.call_timeout(limit));
     let error = connecting.await.unwrap_err();
     assert_eq!(error.code(), "unreachable");
     let named: Vec<_> = error
