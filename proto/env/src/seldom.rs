@@ -66,9 +66,9 @@ impl<F: Future> Future for Seldom<F> {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
     use std::future::poll_fn;
     use std::pin::pin;
+    use std::sync::atomic::AtomicU32;
 
     use tokio::sync::oneshot;
 
@@ -76,20 +76,24 @@ mod tests {
 
     #[tokio::test]
     async fn future_is_polled_once_until_it_is_woken() {
-        let (sender, mut receiver) = oneshot::channel();
-        let polls = Cell::new(0);
-        let mut counted = pin!(seldom(poll_fn(|cx| {
-            polls.set(polls.get() + 1);
-            Pin::new(&mut receiver).poll(cx)
-        })));
-        for _ in 0..10 {
-            let polled = poll_fn(|cx| Poll::Ready(counted.as_mut().poll(cx))).await;
-            assert!(polled.is_pending());
-        }
-        assert_eq!(polls.get(), 1);
-        tokio::spawn(async { sender.send(7) });
-        assert_eq!(counted.await, Ok(7));
-        assert_eq!(polls.get(), 2);
+        // In a task, because `will_wake` may not recognize the waker of `block_on`, which has a vtable in each codegen unit.
+        let task = tokio::spawn(async {
+            let (sender, mut receiver) = oneshot::channel();
+            let polls = AtomicU32::new(0);
+            let mut counted = pin!(seldom(poll_fn(|cx| {
+                polls.fetch_add(1, Ordering::Relaxed);
+                Pin::new(&mut receiver).poll(cx)
+            })));
+            for _ in 0..10 {
+                let polled = poll_fn(|cx| Poll::Ready(counted.as_mut().poll(cx))).await;
+                assert!(polled.is_pending());
+            }
+            assert_eq!(polls.load(Ordering::Relaxed), 1);
+            tokio::spawn(async { sender.send(7) });
+            assert_eq!(counted.await, Ok(7));
+            assert_eq!(polls.load(Ordering::Relaxed), 2);
+        });
+        task.await.unwrap();
     }
 
     #[tokio::test]
