@@ -118,7 +118,7 @@ def release() -> list[Part]:
             also(python, "tests/frameworks"),
             PACKAGES,
         ),
-        Part("portable/run", "tests/portable/run", RUST),
+        Part("portable/run", "tests/portable/run", replace(RUST, without=MANUAL)),
         Part("mixed/test", "tests/mixed-releases", RUST, (previous,)),
     ]
 
@@ -166,7 +166,7 @@ if __name__ == "__main__":
     # With CI, a test that cannot run fails.
     os.environ["CI"] = "true"
     # As in .ci/run, so that the parts share its build.
-    os.environ.update(CARGO_INCREMENTAL="0", CARGO_PROFILE_DEV_DEBUG="false")
+    os.environ.update(CARGO_INCREMENTAL="0", CARGO_PROFILE_DEV_DEBUG="false", CARGO_PROFILE_DEV_CODEGEN_UNITS="1")
     if sys.argv.pop(1) == "soak":
         main(".ci/soak", soak(), {})
     else:
