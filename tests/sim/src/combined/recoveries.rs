@@ -1,4 +1,4 @@
-//! Accidents, and the commands with which `docs/OPERATIONS.md` answers them. Each begins and ends with a settled cluster.
+//! Accidents, and the commands with which `docs/RECOVERY.md` answers them. Each begins and ends with a settled cluster.
 //!
 //! The last digit of the seed chooses the first recovery, and up to three random ones follow.
 //!
