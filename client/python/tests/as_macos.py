@@ -1,4 +1,4 @@
-"""Takes away the names that Python lacks on macOS. Tests install it as `sitecustomize`."""
+"""Takes away the names that Python lacks on macOS. Tests have each interpreter import it at its start."""
 
 import fcntl
 import os
