@@ -76,7 +76,7 @@ fn fault(status: &BrokerStatus, text: &str, is_stuck: bool) -> Check {
         }
         false if is_stuck => cluster::CLUSTER_FIRST,
         false if text.contains(cluster::DIVERGED) => {
-            "delete nothing, and follow docs/OPERATIONS.md#diverged-replicas"
+            "delete nothing, and follow docs/RECOVERY.md#diverged-replicas"
         }
         false => "the log of that broker says more; docs/OPERATIONS.md says what can be done",
     };

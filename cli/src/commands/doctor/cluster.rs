@@ -11,7 +11,7 @@ pub(super) const DIVERGED: &str = "it has diverged";
 /// The advice of other checks whose usual remedy needs a leader of `__cluster`.
 pub(super) const CLUSTER_FIRST: &str = "see the check of the cluster above first";
 const READYZ: &str = "`/readyz` of each says what it waits for";
-const RUNBOOK: &str = "docs/OPERATIONS.md#when-most-replicas-of-the-metadata-have-diverged";
+const RUNBOOK: &str = "docs/RECOVERY.md#when-most-replicas-of-the-metadata-have-diverged";
 
 pub(super) fn check(findings: &Findings, view: &ClusterInfo) -> Check {
     let id = view

@@ -116,19 +116,20 @@ impl Absences<'_> {
                 format!("all their replicas are lost, because {cause}"),
                 "if you have the old directory or a snapshot of it, bring that back. Otherwise \
                  `qute partition recreate --unsafe TOPIC PARTITION` lets each begin anew, without its records \
-                 (docs/OPERATIONS.md#lost-partitions)",
+                 (docs/RECOVERY.md#lost-partitions)",
             ),
             Trouble::MajorityLost => fail(
                 "partitions",
                 subject,
                 format!("at least half of their replicas are lost, because {cause}"),
                 "if you have an old directory, bring that back. Otherwise `qute-broker recover` lets them go on with the \
-                 replicas that are left (docs/OPERATIONS.md#when-most-replicas-are-lost-for-good)",
+                 replicas that are left (docs/RECOVERY.md#when-most-replicas-are-lost-for-good)",
             ),
             Trouble::Stopped => fail(
                 "partitions",
                 subject,
-                "at least half of their replicas are on dead brokers: nothing can be written there",
+                "at least half of their replicas are on dead brokers: nothing can be written there, unless \
+                 `qute-broker recover` has given those brokers up. In that case, replace them and never start them",
                 self.remedy(brokers),
             ),
             Trouble::Leaderless => fail(
