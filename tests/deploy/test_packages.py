@@ -29,7 +29,7 @@ def test_backtrace_names_functions_and_with_the_debug_package_also_lines(boot, p
     backtrace = host.sh(panic).split("stack backtrace:")[1]
     assert "qute_broker::main" in backtrace and ".rs:" not in backtrace
     host.sh(BLOCKS["DEPLOY#Backtraces"][0].splitlines()[block])
-    assert re.search(r"qute_broker::\w+\n +at \S*broker/daemon/src/main.rs:\d+", host.sh(panic))
+    assert re.search(r": main\n +at \S*broker/daemon/src/main.rs:\d+", host.sh(panic))
 
 
 def test_upgrade_and_removal_keep_settings_and_records(boot):
