@@ -1,0 +1,10 @@
+//! The tests that need PostgreSQL. `tests/postgres/run` starts one and runs them.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    reason = "test code"
+)]
+
+mod harness;
