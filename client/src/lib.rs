@@ -340,13 +340,17 @@ pub mod testing;
 pub mod trace;
 mod trace_context;
 mod transform;
+mod typed;
+
+// It comes last, and so do its methods in the documentation of `Client`.
+mod released;
 
 pub use admin::{
-    AccessDescription, AccessRule, BrokerDescription, BrokerState, BrokerStatus, ClockReading,
-    ClusterInfo, CopyProgress, Drained, Greeting, ListedOffset, OffsetQuery, OffsetSpec,
-    PartitionDescription, ProposedMove, Quota, ReplicaCounts, ReplicaDescription, ReplicaRole,
-    StorageSpace, TopicChanges, TopicDescription, TopicSpec, UnreadyBroker, UnsettledPartition,
-    UserDescription,
+    AccessDescription, AccessRule, Admin, BrokerDescription, BrokerState, BrokerStatus,
+    ClockReading, ClusterInfo, CopyProgress, Drained, Greeting, ListedOffset, OffsetQuery,
+    OffsetSpec, PartitionDescription, ProposedMove, Quota, ReplicaCounts, ReplicaDescription,
+    ReplicaRole, StorageSpace, TopicChanges, TopicDescription, TopicSpec, UnreadyBroker,
+    UnsettledPartition, UserDescription,
 };
 pub use client::{Client, shutdown_signal};
 pub use config::{Bootstrap, ClientConfig, Tls};
@@ -374,3 +378,6 @@ pub use retry::{CodecError, Failure, HandlerError};
 pub use stats::{ClientStats, LatencyStats};
 pub use table::Table;
 pub use trace_context::{TraceContext, TraceContextLayer};
+pub use typed::{
+    BlockingHandler, Codec, Group, Handled, Handler, Message, Messages, Next, Queue, Reader, Topic,
+};

@@ -72,9 +72,9 @@ const CLIENT: Layers = &[
     &["fetch", "member", "producer", "queue"],
     &["transform"],
     &["consumer"],
-    &["table"],
+    &["table", "typed"],
     &["group"],
-    &["raw"],
+    &["raw", "released"],
     &["testing"],
     &["fuzz"],
 ];

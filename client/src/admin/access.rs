@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use qute_proto::access::{self, decide};
 use qute_proto::v1::{self, Operation};
 
-use crate::client::Client;
+use super::Admin;
 use crate::env;
 use crate::error::{Error, Result};
 use crate::routing::Destination;
@@ -111,7 +111,7 @@ pub struct UserDescription {
     pub expires: Option<SystemTime>,
     /// Until when a rotated token is still valid.
     pub overlap_until: Option<SystemTime>,
-    /// The SHA-256 of the token, for [`Client::import_user`]. Only callers who may alter the cluster get it.
+    /// The SHA-256 of the token, for [`Admin::import_user`]. Only callers who may alter the cluster get it.
     pub token_hash: Option<[u8; 32]>,
 }
 
@@ -130,7 +130,7 @@ pub struct Quota {
 }
 
 impl Quota {
-    /// A quota without limits. Passing it to [`Client::set_quota`] removes the principal's quota.
+    /// A quota without limits. Passing it to [`Admin::set_quota`] removes the principal's quota.
     #[must_use]
     pub fn new(principal: impl Into<String>) -> Self {
         Self {
@@ -191,7 +191,7 @@ impl AccessDescription {
     }
 }
 
-impl Client {
+impl Admin {
     /// Adds a user and returns its token. The cluster stores only the hash, so the token is shown once. An existing user gets a
     /// new token, and the old one is revoked.
     ///

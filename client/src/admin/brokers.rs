@@ -4,11 +4,10 @@ use qute_env::collections::HashMap;
 use qute_proto::ids::BrokerId;
 use qute_proto::v1;
 
-use super::{Drained, ProposedMove};
-use crate::client::Client;
+use super::{Admin, Drained, ProposedMove};
 use crate::error::Result;
 
-impl Client {
+impl Admin {
     /// Drains a broker. Returns once the change is committed; the cluster then moves its leaders or replicas to other brokers,
     /// one at a time, while reads and writes continue.
     ///
@@ -52,7 +51,7 @@ impl Client {
         Ok(())
     }
 
-    /// Plans the moves that would balance replicas across brokers. [`Client::move_replicas`] executes them.
+    /// Plans the moves that would balance replicas across brokers. [`Admin::move_replicas`] executes them.
     ///
     /// # Errors
     /// [`ErrorKind::Timeout`].

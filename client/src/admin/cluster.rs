@@ -12,10 +12,10 @@ use qute_proto::ids::{BrokerId, ClusterId};
 use qute_proto::v1;
 use tokio::time::{Instant, timeout_at};
 
-use super::{BrokerDescription, BrokerState, ClusterInfo, CopyProgress, UnsettledPartition};
+use super::{Admin, BrokerDescription, BrokerState, ClusterInfo, CopyProgress, UnsettledPartition};
 #[cfg(doc)]
 use crate::ErrorKind;
-use crate::client::{Client, Shared};
+use crate::client::Shared;
 use crate::env;
 use crate::error::{Code, EndpointFailure, Error, Result};
 use crate::net::{Address, Lane, cluster_client};
@@ -25,7 +25,7 @@ pub(super) const ROUND_TIMEOUT: Duration = Duration::from_secs(3);
 /// After a complete answer the others get this much time to give a newer one.
 const AFTER_COMPLETE: Duration = Duration::from_millis(200);
 
-impl Client {
+impl Admin {
     /// Describes the cluster by asking each known endpoint once, with a timeout of 3 s. Also works
     /// while the cluster is forming.
     ///
@@ -85,10 +85,10 @@ impl Client {
     }
 
     /// Whether the controller confirms that `__cluster` keeps a majority without this broker and all other drained ones. Ask once
-    /// [`Client::drain_broker`] has left it without replicas, and stop it only after `true`. A controller of 0.1.0 always agrees.
+    /// [`Admin::drain_broker`] has left it without replicas, and stop it only after `true`. A controller of 0.1.0 always agrees.
     ///
     /// # Errors
-    /// As [`Client::cluster_info`].
+    /// As [`Admin::cluster_info`].
     ///
     /// # Cancel safety
     /// Safe: the call is read-only.
@@ -108,7 +108,7 @@ impl Client {
     /// Lists the registered brokers by id, with a timeout of 3 s.
     ///
     /// # Errors
-    /// As [`Client::cluster_info`].
+    /// As [`Admin::cluster_info`].
     ///
     /// # Cancel safety
     /// Safe: the call is read-only.

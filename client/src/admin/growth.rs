@@ -7,18 +7,18 @@ use qute_proto::partition::{FENCE_DELAY_MAX, PARTITIONS_MAX};
 use qute_proto::topic::check_name;
 use tokio::time::{Instant, sleep};
 
+use super::Admin;
 use super::TopicDescription;
 #[cfg(doc)]
 use crate::ErrorKind;
-use crate::client::Client;
 use crate::env;
 use crate::error::{Code, Error, Result};
 use crate::routing::Topic;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-impl Client {
-    /// As [`Client::add_partitions`], and the keys that move keep their order: consumers read a new partition only once
+impl Admin {
+    /// As [`Admin::add_partitions`], and the keys that move keep their order: consumers read a new partition only once
     /// they are done with the older records in its [source](crate::KeySource).
     ///
     /// Writes of moved keys pause for 2 to 30 s. The call returns once they go on, and takes at most 30 s more than the
@@ -29,7 +29,7 @@ impl Client {
     /// cannot grow in order again. A producer whose delivery timeout is shorter than the pause gets `NotWritten` for moved keys.
     ///
     /// # Errors
-    /// Those of [`Client::add_partitions`]; [`ErrorKind::Invalid`] below feature level 4, and if the topic names another
+    /// Those of [`Admin::add_partitions`]; [`ErrorKind::Invalid`] below feature level 4, and if the topic names another
     /// `partitioner` than `ranges`. After a [`ErrorKind::Timeout`] the cluster goes on by itself.
     ///
     /// # Cancel safety

@@ -6,8 +6,7 @@ use qute_proto::ids::{BrokerId, ClusterId};
 use qute_proto::v1;
 
 use super::cluster::{ROUND_TIMEOUT, read};
-use super::{BrokerStatus, ClockReading, ReplicaCounts, StorageSpace};
-use crate::client::Client;
+use super::{Admin, BrokerStatus, ClockReading, ReplicaCounts, StorageSpace};
 use crate::config::Bootstrap;
 use crate::env;
 use crate::error::{Error, Result};
@@ -22,7 +21,7 @@ pub struct Greeting {
     pub cluster_id: Option<ClusterId>,
     /// This client's principal; `None` if it is unrestricted, or the broker does not report it.
     pub principal: Option<String>,
-    /// Whether this client may call [`Client::cluster_info`].
+    /// Whether this client may call [`Admin::cluster_info`].
     pub may_describe_cluster: bool,
     /// When the broker's certificate expires, or its CA or an intermediate certificate if that is earlier.
     pub certificate_expires: Option<SystemTime>,
@@ -35,7 +34,7 @@ fn one_address(text: &str) -> Result<Address> {
     }
 }
 
-impl Client {
+impl Admin {
     /// Asks the broker at `address` (`host:port`), or any broker, for this client's principal. Needs no authorization; times out
     /// after 3 s.
     ///

@@ -7,8 +7,9 @@ use futures::future::BoxFuture;
 use qute_proto::ids::ProducerId;
 use qute_proto::v1::{self, offset_query::Position};
 
+use super::Admin;
 use super::offsets::{LeaderQuery, list};
-use crate::client::{Client, Shared};
+use crate::client::Shared;
 use crate::env;
 use crate::error::Result;
 use crate::routing::Topic;
@@ -18,11 +19,11 @@ const QUERIES_AT_ONCE: usize = 5000;
 
 type StoredPosition = (Arc<str>, u32, u64, Option<v1::Fingerprint>);
 
-impl Client {
+impl Admin {
     /// Takes topics, partitions, offsets and what was seen there. Each answer has the nearest offset within the bounds, the
     /// fingerprint before that, and a fork if the log has lost what was seen. Brokers of earlier releases give only the offset.
     ///
-    /// The errors are those of [`Client::list_offsets`].
+    /// The errors are those of [`Admin::list_offsets`].
     #[doc(hidden)]
     pub async fn check_positions(
         &self,
@@ -56,13 +57,13 @@ impl Client {
     }
 }
 
-/// As [`Client::check_positions`], with a limit for each call.
+/// As [`Admin::check_positions`], with a limit for each call.
 pub(crate) fn check_positions(
     shared: &Arc<Shared>,
     positions: Vec<StoredPosition>,
     limit: Duration,
 ) -> BoxFuture<'static, Vec<Result<v1::OffsetAnswer>>> {
-    let client = Client {
+    let admin = Admin {
         shared: Arc::clone(shared),
     };
     Box::pin(async move {
@@ -73,11 +74,11 @@ pub(crate) fn check_positions(
             for (topic, partition, offset, _) in some {
                 offsets.push((&**topic, *partition, Position::AgeOf(*offset)));
             }
-            let located = client.leader_queries(&offsets, deadline).await;
+            let located = admin.leader_queries(&offsets, deadline).await;
             for (query, (.., seen)) in located.into_iter().zip(some) {
                 queries.push(query.map(|it| it.with_history(*seen)));
             }
-            answers.extend(list(&client.shared.routing, queries.into_iter(), deadline).await);
+            answers.extend(list(&admin.shared.routing, queries.into_iter(), deadline).await);
         }
         answers
     })

@@ -7,13 +7,13 @@ use qute_proto::ids::BrokerId;
 use qute_proto::v1;
 use tokio::time::Instant;
 
-use crate::client::Client;
+use super::Admin;
 use crate::env;
 use crate::error::{Code, Error, Result};
 use crate::net::Backoff;
 use crate::routing::Destination;
 
-impl Client {
+impl Admin {
     /// Makes this broker the preferred leader of a partition. Returns once it leads.
     ///
     /// # Errors
@@ -74,7 +74,7 @@ impl Client {
 
     /// Reassigns the replicas of a partition to these brokers; the first becomes the preferred leader. Returns once the change
     /// is committed. The cluster then copies the log and replaces replicas while reads and writes continue;
-    /// [`Client::describe_topic`] shows new replicas as learners until they have caught up.
+    /// [`Admin::describe_topic`] shows new replicas as learners until they have caught up.
     ///
     /// # Errors
     /// [`ErrorKind::NotFound`]; [`ErrorKind::Invalid`] if these brokers cannot have the replicas; [`ErrorKind::Timeout`].

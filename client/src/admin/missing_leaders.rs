@@ -6,13 +6,13 @@ use qute_env::collections::HashMap;
 use qute_proto::v1;
 use tokio::time::Instant;
 
-use crate::client::Client;
+use super::Admin;
 use crate::env;
 use crate::error::Result;
 
 const CONTROLLER_TIMEOUT: Duration = Duration::from_millis(500);
 
-impl Client {
+impl Admin {
     /// As [`Self::metadata`]. A silent controller takes half of the time that is left at most.
     pub(super) async fn metadata_with_leaders(
         &self,

@@ -35,12 +35,13 @@ mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 
 use qute_proto::ids::{BrokerId, ClusterId, TopicId};
 use qute_proto::partition::KeyRanges;
 use qute_proto::v1;
 
-use crate::client::Client;
+use crate::client::{Client, Shared};
 use crate::env;
 use crate::error::Result;
 use crate::routing::{Destination, RoutedRequest};
@@ -56,7 +57,44 @@ pub(crate) use queue_ends::{check_of, poll_ends};
 pub use readiness::UnreadyBroker;
 pub(crate) use tasks::list_tasks;
 
+/// Administers topics, groups, access, brokers and the cluster. It is cheap to clone, and each call ends by the client's call
+/// timeout.
+///
+/// ```no_run
+/// use qute_client::{TopicChanges, TopicSpec};
+///
+/// # async fn example(client: qute_client::Client) -> qute_client::Result<()> {
+/// let admin = client.admin();
+/// admin.create_topic(TopicSpec::new("flights").partitions(6)).await?;
+/// admin.alter_topic("flights", TopicChanges::new().set("retention_ms", "2d")).await?;
+/// for broker in admin.brokers().await? {
+///     println!("{} at {}: {}", broker.name, broker.address, broker.state);
+/// }
+/// println!("{:?}", admin.groups().lag("billing").await?);
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct Admin {
+    pub(crate) shared: Arc<Shared>,
+}
+
 impl Client {
+    /// Administers topics, groups, access, brokers and the cluster.
+    #[must_use]
+    pub fn admin(&self) -> Admin {
+        let shared = Arc::clone(&self.shared);
+        Admin { shared }
+    }
+}
+
+impl fmt::Debug for Admin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Admin").finish_non_exhaustive()
+    }
+}
+
+impl Admin {
     /// Asks the leader of `__cluster`, wherever it is.
     async fn ask_controller<R: RoutedRequest>(&self, request: R) -> Result<R::Answer> {
         let deadline = env::deadline(self.shared.config.call_timeout);
@@ -314,7 +352,7 @@ pub struct ClusterInfo {
     /// The feature level of the cluster: which features of newer releases are in use.
     pub feature_level: u32,
     /// The highest feature level that all brokers know. If it is higher, an upgrade can be finished by
-    /// [`crate::Client::finalize_features`].
+    /// [`Admin::finalize_features`].
     pub feature_level_max: u32,
     /// Partitions that are leaderless, out of sync or moving. Empty if the controller did not answer.
     pub unsettled: Vec<UnsettledPartition>,
@@ -350,7 +388,7 @@ pub struct CopyProgress {
     pub total_bytes: u64,
 }
 
-/// A proposed reassignment: see [`crate::Client::plan_moves`].
+/// A proposed reassignment: see [`Admin::plan_moves`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProposedMove {
     /// Name of the topic.
@@ -363,7 +401,7 @@ pub struct ProposedMove {
     pub to: Vec<BrokerId>,
 }
 
-/// What is moved off a broker: see [`crate::Client::drain_broker`].
+/// What is moved off a broker: see [`Admin::drain_broker`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Drained {
     /// The broker is not drained.
@@ -383,7 +421,7 @@ impl ClusterInfo {
     }
 }
 
-/// The status that one broker reports: see [`crate::Client::broker_status`].
+/// The status that one broker reports: see [`Admin::broker_status`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BrokerStatus {
     /// The address that was asked.
@@ -452,7 +490,7 @@ pub struct ReplicaCounts {
     pub repaired_segments: u32,
 }
 
-/// Which offset to look up. For the records' own timestamps, see [`Client::offsets_at_timestamps`].
+/// Which offset to look up. For the records' own timestamps, see [`Admin::offsets_at_timestamps`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OffsetSpec {
     /// The log start offset.
@@ -464,7 +502,7 @@ pub enum OffsetSpec {
     TimeMs(u64),
 }
 
-/// An offset lookup for one partition: see [`crate::Client::list_offsets_many`].
+/// An offset lookup for one partition: see [`Admin::list_offsets_many`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OffsetQuery {
     /// Name of the topic.

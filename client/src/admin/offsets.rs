@@ -9,17 +9,17 @@ use qute_proto::v1::{self, offset_query::Position};
 use tokio::time::Instant;
 
 use super::timestamps::find_record;
-use super::{ListedOffset, OffsetQuery, OffsetSpec};
+use super::{Admin, ListedOffset, OffsetQuery, OffsetSpec};
 #[cfg(doc)]
 use crate::ErrorKind;
-use crate::client::{Client, Shared};
+use crate::client::Shared;
 use crate::env;
 use crate::error::{Code, Error, OffsetBounds, Result};
 use crate::net::Address;
 use crate::record::{self, unix_ms_of};
 use crate::routing::{Destination, Routing, Topic};
 
-impl Client {
+impl Admin {
     /// Looks up offsets of a topic's partitions at their leaders, in query order. Follows leader changes until the call
     /// timeout.
     ///
@@ -44,7 +44,7 @@ impl Client {
     /// the high watermark if there is none. Later records can have any timestamp. It needs the right to read the topic.
     ///
     /// # Errors
-    /// Those of [`Client::list_offsets`]; [`ErrorKind::Internal`] if a leader is of a release without this search. The first search
+    /// Those of [`Admin::list_offsets`]; [`ErrorKind::Internal`] if a leader is of a release without this search. The first search
     /// reads what such releases have written. If that times out, the next call continues it.
     ///
     /// # Cancel safety
@@ -79,7 +79,7 @@ impl Client {
         self.trim_seen(topic, partition, before, None).await
     }
 
-    /// S38: as [`Client::trim`], but the leader refuses it if the log has lost this record.
+    /// S38: as [`Admin::trim`], but the leader refuses it if the log has lost this record.
     #[doc(hidden)]
     pub async fn trim_seen(
         &self,
@@ -126,7 +126,7 @@ impl Client {
     /// Looks up offsets across topics, in query order. Each query has its own result, so one failure does not affect the
     /// others. Sends one request per leader, and follows leader changes until the call timeout.
     ///
-    /// The errors are those of [`Client::list_offsets`].
+    /// The errors are those of [`Admin::list_offsets`].
     ///
     /// # Cancel safety
     /// Safe: the call is read-only.
@@ -146,7 +146,7 @@ impl Client {
     }
 
     /// Asks the leaders for the sizes of partitions, which are given by topic and number. A size is the bytes of one replica's
-    /// segments, or `None` if the broker's release does not report it. Results are as in [`Client::list_offsets_many`].
+    /// segments, or `None` if the broker's release does not report it. Results are as in [`Admin::list_offsets_many`].
     ///
     /// # Cancel safety
     /// Safe: the call is read-only.
@@ -161,7 +161,7 @@ impl Client {
         answers.into_iter().map(|it| Ok(it?.size_bytes)).collect()
     }
 
-    /// As [`Client::list_offsets_many`] for any position, by topic and partition.
+    /// As [`Admin::list_offsets_many`] for any position, by topic and partition.
     pub(crate) async fn ask_for_offsets(
         &self,
         queries: &[(&str, u32, Position)],

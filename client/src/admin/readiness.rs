@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 use qute_proto::ids::BrokerId;
 
+use super::Admin;
 use super::BrokerDescription;
 use super::cluster::{ROUND_TIMEOUT, describe};
-use crate::client::Client;
 use crate::env;
 use crate::net::Address;
 
-/// A broker that is not ready: see [`Client::unready_brokers`].
+/// A broker that is not ready: see [`Admin::unready_brokers`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct UnreadyBroker {
@@ -23,8 +23,8 @@ pub struct UnreadyBroker {
     pub reasons: Vec<String>,
 }
 
-impl Client {
-    /// Asks each of these brokers whether it is ready; 3 s at most. If none of [`Client::brokers`] is returned, it is safe to
+impl Admin {
+    /// Asks each of these brokers whether it is ready; 3 s at most. If none of [`Admin::brokers`] is returned, it is safe to
     /// stop any one broker.
     ///
     /// A broker that does not answer is not ready, unless it has no voting replica. One whose release does not report

@@ -12,12 +12,11 @@ use qute_proto::v1;
 use tokio::time::Instant;
 
 use super::{
-    OffsetSpec, PartitionDescription, ReplicaDescription, ReplicaRole, TopicChanges,
+    Admin, OffsetSpec, PartitionDescription, ReplicaDescription, ReplicaRole, TopicChanges,
     TopicDescription, TopicSpec, list_each_offset,
 };
 #[cfg(doc)]
 use crate::ErrorKind;
-use crate::client::Client;
 use crate::env;
 use crate::error::{Code, Error, Result};
 use crate::net::Backoff;
@@ -41,7 +40,7 @@ impl TopicSpec {
     }
 }
 
-impl Client {
+impl Admin {
     /// Creates a topic. Returns once every partition has a leader and every broker that answers
     /// knows about it, so that writing to it works through any of them.
     ///
@@ -53,12 +52,12 @@ impl Client {
     /// [`ErrorKind::Timeout`].
     ///
     /// # Cancel safety
-    /// A dropped call may have created the topic; check with [`Client::describe_topic`].
+    /// A dropped call may have created the topic; check with [`Admin::describe_topic`].
     pub async fn create_topic(&self, spec: TopicSpec) -> Result<TopicDescription> {
         self.create_topic_at(spec, &[]).await
     }
 
-    /// As [`Client::create_topic`], with the first offset of each partition, also of those that are added later. The caller has
+    /// As [`Admin::create_topic`], with the first offset of each partition, also of those that are added later. The caller has
     /// to check for feature level 5, because earlier releases ignore them.
     #[doc(hidden)]
     pub async fn create_topic_at(
@@ -74,7 +73,7 @@ impl Client {
             .await
     }
 
-    /// As [`Client::create_topic`], unless this table is deleted by then.
+    /// As [`Admin::create_topic`], unless this table is deleted by then.
     pub(crate) async fn create_snapshot_topic(
         &self,
         spec: TopicSpec,
@@ -134,7 +133,7 @@ impl Client {
     /// reachable broker knows about it. The current count is a no-op, and the count is never lowered.
     ///
     /// **Keys move**: each new partition takes over half of the keys of another one, and the order of
-    /// these keys holds only before and after; [`Client::grow_topic`] keeps it throughout.
+    /// these keys holds only before and after; [`Admin::grow_topic`] keeps it throughout.
     /// All other keys stay where they are. New partitions start
     /// empty; running producers use them, and consumers of the whole topic read them from their start.
     ///
@@ -242,7 +241,7 @@ impl Client {
         self.listed(|topic| !topic.internal).await
     }
 
-    /// As [`Client::list_topics`], including internal topics (`__groups`). For admin tools.
+    /// As [`Admin::list_topics`], including internal topics (`__groups`). For admin tools.
     ///
     /// # Errors
     /// [`ErrorKind::Unreachable`], [`ErrorKind::Timeout`].
@@ -318,7 +317,7 @@ impl Client {
     /// [`ErrorKind::NotFound`], [`ErrorKind::Timeout`].
     ///
     /// # Cancel safety
-    /// A dropped call may have deleted the topic; check with [`Client::describe_topic`].
+    /// A dropped call may have deleted the topic; check with [`Admin::describe_topic`].
     pub async fn delete_topic(&self, name: &str) -> Result<()> {
         check_name(name).map_err(|error| Error::topic_name(&error))?;
         let deadline = env::deadline(self.shared.config.call_timeout);

@@ -124,6 +124,12 @@ impl ConsumerBuilder {
         }
     }
 
+    /// Reads these topics in place of those that it was made for.
+    pub(crate) fn topics(mut self, topics: Topics) -> Self {
+        self.topics = topics;
+        self
+    }
+
     /// Sets where reading starts; the default is [`Position::Start`]. A committed offset takes precedence. Partitions that
     /// are added later begin at `Start`; in a group, also those added while no member ran.
     ///
@@ -152,7 +158,7 @@ impl ConsumerBuilder {
     /// partitions when its session expires.
     ///
     /// A member counts as alive once it commits, or has outlived its session timeout by 5 s. With `End` or `Tail`, a group lets
-    /// a [growth](Client::grow_topic) in progress complete before it joins.
+    /// a [growth](crate::Admin::grow_topic) in progress complete before it joins.
     #[doc(alias = "eof")]
     pub fn until(mut self, end: Position) -> Self {
         self.until = Some(end);
@@ -226,7 +232,7 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Sets whether a partition that [`Client::grow_topic`] has added waits until the older records of its keys are read, and in a
+    /// Sets whether a partition that [`crate::Admin::grow_topic`] has added waits until the older records of its keys are read, and in a
     /// group committed. The default is true; a queue never waits. [`crate::ConsumerControl::waiting`] shows the waits.
     ///
     /// Switch it off if order does not matter, or if the program pauses a partition or withholds its acknowledgements until
@@ -238,7 +244,7 @@ impl ConsumerBuilder {
     /// No consumer waits for records that are deleted or lost, that its start skips, or that lie beyond its end. If another
     /// member has such a source and does not commit, the wait ends within about 30 s.
     ///
-    /// [`Client::add_partitions`] sets no barrier. After it, only a reader whose [end](Self::until) is `End`, `Tail` or a past
+    /// [`crate::Admin::add_partitions`] sets no barrier. After it, only a reader whose [end](Self::until) is `End`, `Tail` or a past
     /// time waits: it reads the sources first, unless they are paused or fail.
     pub fn keep_key_order(mut self, keep: bool) -> Self {
         self.keeps_key_order = keep;

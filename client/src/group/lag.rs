@@ -255,6 +255,7 @@ impl GroupAdmin {
             let deadline = env::deadline(self.leader_timeout);
             answers.extend(
                 client
+                    .admin()
                     .ask_for_offsets(&Vec::from_iter(queries), deadline)
                     .await,
             );

@@ -55,14 +55,15 @@ pub use status::QueueStatus;
 
 #[cfg(doc)]
 use crate::ErrorKind;
+use crate::admin::Admin;
 #[doc(hidden)]
 pub use crate::admin::CheckedOffset;
-use crate::client::{Client, Shared};
+use crate::client::Shared;
 use crate::env;
 use crate::error::{Code, Error, Result};
 use crate::routing::{Destination, GROUPS_TOPIC, Topic, View};
 
-/// Group administration: see [`Client::groups`]. Cheap to clone.
+/// Group administration: see [`crate::Admin::groups`]. Cheap to clone.
 ///
 /// Every call finds the group's coordinator, follows it when it moves, and ends by the client's call
 /// timeout.
@@ -72,14 +73,14 @@ pub struct GroupAdmin {
     leader_timeout: Duration,
 }
 
-impl Client {
+impl Admin {
     /// Administers groups: list, describe and delete them; read, reset and commit their offsets.
     ///
     /// ```no_run
     /// use qute_client::group::{ResetPlan, ResetTo};
     ///
     /// # async fn example(client: qute_client::Client) -> qute_client::Result<()> {
-    /// let groups = client.groups();
+    /// let groups = client.admin().groups();
     /// for partition in groups.lag("billing").await? {
     ///     println!("{}: {:?} to go", partition.partition, partition.lag);
     /// }

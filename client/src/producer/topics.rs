@@ -429,6 +429,7 @@ async fn create(
     loop {
         let limit = deadline.min(env::deadline(client.shared.config.call_timeout));
         let error = match client
+            .admin()
             .ask_for_topic(&template.spec(name), &[], None, limit)
             .await
         {

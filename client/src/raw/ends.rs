@@ -32,7 +32,7 @@ pub fn check_logs(
     let logs = logs.into_iter();
     let logs = Vec::from_iter(logs.map(|(it, seen)| (it.topic.known, it.number, seen)));
     Box::pin(async move {
-        let answers = client.check_ends(&logs, deadline).await.into_iter();
+        let answers = client.admin().check_ends(&logs, deadline).await.into_iter();
         answers.map(|it| it.map(checked)).collect()
     })
 }

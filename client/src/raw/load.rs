@@ -28,7 +28,7 @@ pub struct BrokerLoad {
 /// # Errors
 /// As [`Client::broker_status`].
 pub async fn broker_load(client: &Client, address: &str) -> Result<(BrokerStatus, BrokerLoad)> {
-    let (status, rest) = client.broker_report(address).await?;
+    let (status, rest) = client.admin().broker_report(address).await?;
     let given_up = rest
         .given_up
         .map(|it| it.broker_ids.into_iter().map(BrokerId).collect());

@@ -201,7 +201,7 @@ impl Topic {
     /// The settings that it has set, no older than the lookup.
     pub async fn settings(&self, client: &Client) -> Result<BTreeMap<String, String>> {
         let names = vec![self.name().to_owned()];
-        let answer = client.metadata(names, self.deadline()).await?;
+        let answer = client.admin().metadata(names, self.deadline()).await?;
         let mut topics = answer.topics.into_iter();
         let found = topics.find(|it| TopicId::from_wire(&it.topic_id) == Some(self.id()));
         let deleted = || Error::new(Code::UnknownTopic, "the topic does not exist any more");
@@ -211,6 +211,7 @@ impl Topic {
     /// Deletes it with its records.
     pub async fn delete(&self, client: &Client) -> Result<()> {
         client
+            .admin()
             .delete_incarnation(&self.known, false, self.deadline())
             .await
     }

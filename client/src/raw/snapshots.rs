@@ -38,6 +38,7 @@ impl Snapshots {
         let name = format!("{table}{SNAPSHOT_SUFFIX}");
         let deadline = env::deadline(client.shared.config.call_timeout);
         let answer = client
+            .admin()
             .metadata(vec![table.to_owned(), name.clone()], deadline)
             .await?;
         let find = |name: &str| answer.topics.iter().find(|it| it.name == name);
@@ -69,6 +70,7 @@ impl Topic {
     /// Deletes it, and has the brokers delete its linked snapshot topic.
     pub async fn delete_with_snapshots(&self, client: &Client) -> Result<()> {
         client
+            .admin()
             .delete_incarnation(&self.known, true, self.deadline())
             .await
     }

@@ -80,6 +80,7 @@ impl<'a> TopicAdmin<'a> {
             .topic
             .and_then(|it| TopicId::from_wire(&it.topic_id));
         self.client
+            .admin()
             .until_usable(&spec.name, id, created.cluster_index, self.deadline())
             .await
     }

@@ -92,7 +92,7 @@ impl Cluster {
         Self { brokers }
     }
 
-    /// Adds a topic. Programs can also create topics themselves, by [`Client::create_topic`].
+    /// Adds a topic. Programs can also create topics themselves, by [`crate::Admin::create_topic`].
     #[must_use]
     pub fn topic(self, name: impl Into<String>, partitions: u32) -> Self {
         self.brokers.add_topic(name, partitions as usize);

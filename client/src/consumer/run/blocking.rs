@@ -1,16 +1,16 @@
 //! A run whose handler is a plain function, which may block its thread.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio::time::timeout_at;
 
 use super::job::panicked;
-use super::schedule::Limits;
 use super::threads::THREAD_NAME;
-use super::{Consumer, LateHandler, Run, RunPolicy, RunReport, Stall};
+use super::{Consumer, LateHandler, RunPolicy, RunReport, Stall};
 use crate::client::IN_RUN;
 use crate::env::{self, ThreadPool};
 use crate::error::Result;
@@ -60,56 +60,89 @@ impl Consumer {
         H: Fn(ConsumedRecord) -> Result<(), E> + Send + Sync + 'static,
         E: Into<HandlerError>,
     {
-        let handler = Arc::new(move |record| handler(record).map_err(Into::into));
-        Run::blocking(self, policy, handler).until(stop).await
+        let handler = Arc::new(handler);
+        let handler = move |records: Vec<ConsumedRecord>| {
+            let handler = Arc::clone(&handler);
+            let work = move || {
+                records
+                    .into_iter()
+                    .try_for_each(|it| handler(it).map_err(Into::into))
+            };
+            on_thread(Box::new(work))
+        };
+        (self.run_with_threads(policy, 1, Duration::ZERO, handler, stop)).await
     }
-}
 
-type Handler = dyn Fn(ConsumedRecord) -> Result<(), HandlerError> + Send + Sync;
-
-impl Run {
-    fn blocking(consumer: Consumer, policy: RunPolicy, handler: Arc<Handler>) -> Self {
+    /// As [`Self::run_batches`], for a handler that calls [`on_thread`]. An attempt lasts until its thread is done, even if the
+    /// handler has stopped waiting for it.
+    pub(crate) fn run_with_threads<F>(
+        self,
+        policy: RunPolicy,
+        records: usize,
+        wait: Duration,
+        handler: impl Fn(Vec<ConsumedRecord>) -> F + Send + Sync + 'static,
+        stop: impl Future<Output = ()>,
+    ) -> impl Future<Output = Result<RunReport>>
+    where
+        F: Future<Output = Result<(), HandlerError>> + Send + 'static,
+    {
         let limit = policy.attempt_timeout;
         // Both would drop the future of a thread that goes on, and so free its key.
         let policy = policy.attempt_timeout(Duration::MAX);
         let policy = policy.cancel_when_lost(false);
         let pool = Arc::new(ThreadPool::new(THREAD_NAME, policy.concurrency));
-        let handle = move |records: Vec<ConsumedRecord>| {
-            let (pool, handler) = (Arc::clone(&pool), Arc::clone(&handler));
-            let called = async move {
-                if let Some(record) = records.into_iter().next() {
-                    attempt(&pool, handler, record, limit).await?;
-                }
-                Ok(Ok(Vec::new()))
-            };
-            called.boxed()
-        };
-        let limits = Limits {
-            jobs: policy.concurrency,
-            records: 1,
-            wait: Duration::ZERO,
-        };
-        Self::new(consumer, policy, limits, Arc::new(handle))
+        let handler = move |records| attempt(Arc::clone(&pool), handler(records), limit);
+        self.run_batches(policy, records, wait, handler, stop)
     }
 }
 
+type Work = Box<dyn FnOnce() -> Result<(), HandlerError> + Send>;
+
+#[derive(Clone)]
+struct Attempt {
+    pool: Arc<ThreadPool>,
+    /// A thread holds the lock while it works, so a layer's retry waits for it. The last holder drops the sender.
+    running: Arc<Mutex<watch::Sender<Stall>>>,
+}
+
+tokio::task_local! {
+    static ATTEMPT: Attempt;
+}
+
 async fn attempt(
-    pool: &ThreadPool,
-    handler: Arc<Handler>,
-    record: ConsumedRecord,
+    pool: Arc<ThreadPool>,
+    called: impl Future<Output = Result<(), HandlerError>>,
     limit: Duration,
 ) -> Result<(), HandlerError> {
-    let (running, stall) = watch::channel(Stall::Hanging);
+    let (running, mut stall) = watch::channel(Stall::Hanging);
+    let running = Arc::new(Mutex::new(running));
+    let ended = async {
+        // A layer can panic while the thread works.
+        let called = ATTEMPT.scope(Attempt { pool, running }, called);
+        let result = AssertUnwindSafe(called).catch_unwind().await;
+        while stall.changed().await.is_ok() {}
+        result.unwrap_or_else(|panic| Err(panicked(&*panic)))
+    };
+    let ended = timeout_at(env::deadline(limit), ended).await;
+    ended.unwrap_or_else(|_| Err(LateHandler::new(limit, stall, false).into()))
+}
+
+/// Does the work on a thread of the run. It has to be awaited by a handler of [`Consumer::run_with_threads`].
+pub(crate) async fn on_thread(work: Work) -> Result<(), HandlerError> {
+    let Ok(Attempt { pool, running }) = ATTEMPT.try_with(Attempt::clone) else {
+        return Err(
+            "a layer around a blocking handler must not move the call to another task".into(),
+        );
+    };
+    let running = running.lock_owned().await;
     let call = pool.spawn(otel::in_current_span(move || {
         let _running = running;
-        IN_RUN.sync_scope((), || handler(record))
+        IN_RUN.sync_scope((), work)
     }));
-    match timeout_at(env::deadline(limit), call).await {
-        Ok(Ok(result)) => result,
-        Ok(Err(error)) => Err(match error.try_into_panic() {
+    call.await.unwrap_or_else(|error| {
+        Err(match error.try_into_panic() {
             Ok(panic) => panicked(&*panic),
             Err(cancelled) => Failure::release(cancelled).into(),
-        }),
-        Err(_) => Err(LateHandler::new(limit, stall, false).into()),
-    }
+        })
+    })
 }

@@ -70,6 +70,7 @@ use crate::record::ConsumedRecord;
 use crate::retry::HandlerError;
 use crate::trace::{self, WarningLimit};
 use crate::transform::{Outlet, Output};
+pub(crate) use blocking::on_thread;
 use inline::Inline;
 use job::{DeadLetters, JobResult, OpenRecord, Step};
 pub use late::{LateHandler, Stall};

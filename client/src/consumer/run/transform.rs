@@ -62,6 +62,28 @@ impl Consumer {
         R: IntoIterator<Item = Record>,
         E: Into<HandlerError>,
     {
+        let handler = move |records: Vec<ConsumedRecord>| {
+            let called = records.into_iter().next().map(&handler);
+            async move {
+                match called {
+                    Some(called) => called.await.map(Vec::from_iter).map_err(Into::into),
+                    None => Ok(Vec::new()),
+                }
+            }
+        };
+        self.transform_each(policy, handler, stop).await
+    }
+
+    /// As [`Self::transform`]. The handler gets one record in each call.
+    pub(crate) async fn transform_each<F>(
+        self,
+        policy: RunPolicy,
+        handler: impl Fn(Vec<ConsumedRecord>) -> F + Send + Sync + 'static,
+        stop: impl Future<Output = ()>,
+    ) -> Result<RunReport>
+    where
+        F: Future<Output = Result<Vec<Record>, HandlerError>> + Send + 'static,
+    {
         if self.stream.source.loans().is_some() || !self.partitions.begin_transform() {
             let cause = "a transform needs all records in their order: no queue, no seek, and no unacknowledged record before it";
             return Err(Error::new(Code::InvalidArgument, cause));
@@ -72,15 +94,8 @@ impl Consumer {
                 records.first().map_or(0, |it| it.offset),
                 Arc::clone(&shared),
             );
-            let called = records.into_iter().next().map(&handler);
-            let called = async move {
-                let results = match called {
-                    Some(called) => Vec::from_iter(called.await.map_err(Into::into)?),
-                    None => Vec::new(),
-                };
-                prepare(&shared, input, results).await
-            };
-            called.boxed()
+            let called = handler(records);
+            async move { prepare(&shared, input, called.await?).await }.boxed()
         };
         let limits = Limits {
             jobs: policy.concurrency,

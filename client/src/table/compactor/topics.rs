@@ -133,6 +133,7 @@ async fn create(source: &Source) -> Result<bool> {
     );
     match source
         .client
+        .admin()
         .create_snapshot_topic(spec, source.topic.id)
         .await
     {
@@ -172,7 +173,11 @@ async fn check(source: &Source, is_automatic: bool) -> Result<Arc<Topic>> {
 /// Whether the brokers say that the snapshot topic was not created for a table.
 async fn is_unlinked(source: &Source) -> Result<bool> {
     let names = vec![source.snapshots_name.to_string()];
-    let answer = source.client.metadata(names, source.deadline()).await?;
+    let answer = source
+        .client
+        .admin()
+        .metadata(names, source.deadline())
+        .await?;
     Ok(answer.feature_level >= features::AUTO_COMPACT
         && answer.topics.iter().any(|it| it.table_id.is_empty()))
 }

@@ -1,0 +1,80 @@
+//! A decoded value, together with the record that it came in.
+
+use std::ops::Deref;
+use std::time::SystemTime;
+
+use crate::record::{ConsumedRecord, time_of};
+use crate::retry::CodecError;
+
+/// A value that was read from a [`Topic`](crate::Topic). It derefs to the value, so `order.customer` is a field of `T`.
+#[derive(Debug, Clone)]
+pub struct Message<T> {
+    value: T,
+    record: ConsumedRecord,
+}
+
+impl<T> Message<T> {
+    pub(super) fn new(value: T, record: ConsumedRecord) -> Self {
+        Self { value, record }
+    }
+
+    /// Returns the value, so that the program can move its fields.
+    #[doc(alias = "into_inner")]
+    #[must_use]
+    pub fn into_value(self) -> T {
+        self.value
+    }
+
+    /// Returns the key, if there is one.
+    #[must_use]
+    pub fn key(&self) -> Option<&[u8]> {
+        self.record.key.as_deref()
+    }
+
+    /// Returns the key as text. A missing key is the empty text.
+    ///
+    /// # Errors
+    /// The key is not UTF-8.
+    pub fn key_str(&self) -> Result<&str, CodecError> {
+        self.record.key_str()
+    }
+
+    /// Returns the value of the last header with this name.
+    #[must_use]
+    pub fn header(&self, name: &str) -> Option<&[u8]> {
+        self.record.header(name)
+    }
+
+    /// Returns the time that the producer gave the record, or the Unix epoch if this platform cannot express it.
+    #[must_use]
+    pub fn timestamp(&self) -> SystemTime {
+        time_of(self.record.timestamp_ms).unwrap_or(SystemTime::UNIX_EPOCH)
+    }
+
+    /// Returns the time at which the leader stored the record.
+    #[must_use]
+    pub fn broker_time(&self) -> SystemTime {
+        time_of(self.record.broker_time_ms.cast_signed()).unwrap_or(SystemTime::UNIX_EPOCH)
+    }
+
+    /// Returns the number of this attempt, from 1. A queue counts the attempts of all its workers.
+    #[must_use]
+    pub fn attempt(&self) -> u32 {
+        self.record.attempt
+    }
+
+    /// Returns the record, which has the topic, the partition, the offset, and the bytes of the value.
+    #[doc(alias = "offset", alias = "partition", alias = "raw")]
+    #[must_use]
+    pub fn record(&self) -> &ConsumedRecord {
+        &self.record
+    }
+}
+
+impl<T> Deref for Message<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.value
+    }
+}
