@@ -69,6 +69,8 @@ pub const PACKED_RETRIES: u32 = 6;
 pub const SUCCESSORS: u32 = 6;
 /// From this level on, a declared `delete.retention.ms` relies on the deletions in snapshots, and no longer sets `history_ms`.
 pub const KEPT_DELETIONS: u32 = 6;
+/// From this level on, there are tasks of the kind relay, and all leaders check a conditional append against the fence (S36).
+pub const RELAYS: u32 = 6;
 
 /// The highest level that this release knows.
 pub const LEVEL_MAX: u32 = 6;

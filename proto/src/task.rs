@@ -48,17 +48,20 @@ pub enum Kind {
     Mirror,
     /// It stores the ticks of a periodic job, and belongs to the group of its queue.
     Periodic,
+    /// It sends the rows of an outbox. It needs feature level 6.
+    Relay,
 }
 
 impl Kind {
     /// All kinds, in order.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::Archive,
         Self::Backup,
         Self::Compact,
         Self::Lag,
         Self::Mirror,
         Self::Periodic,
+        Self::Relay,
     ];
 
     /// The first part of a task's id.
@@ -71,6 +74,7 @@ impl Kind {
             Self::Lag => "lag",
             Self::Mirror => "mirror",
             Self::Periodic => "periodic",
+            Self::Relay => "relay",
         }
     }
 
@@ -115,7 +119,7 @@ pub fn check(group: &str, report: &TaskReport) -> Result<(), v1::Error> {
     let refuse = |text: &str| Err(v1::Error::new(ErrorCode::InvalidArgument, text));
     let Some((kind, name)) = split_id(&report.id) else {
         return refuse(
-            "the id of a task is KIND/NAME, with the kind archive, backup, compact, lag, mirror or periodic",
+            "the id of a task is KIND/NAME, with the kind archive, backup, compact, lag, mirror, periodic or relay",
         );
     };
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {

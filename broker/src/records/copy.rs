@@ -91,7 +91,7 @@ impl Replica {
                     offset: next.base_offset,
                     time_ms: next.broker_time_ms,
                 };
-                match self.submit_if(next.batch.clone(), condition) {
+                match self.submit_if(next.batch.clone(), condition, 0) {
                     Ok(append) => pending.push_back(append),
                     Err(Error::Refused(Refused::Busy)) => break,
                     Err(error) => return Err(error),

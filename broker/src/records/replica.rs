@@ -284,18 +284,23 @@ impl Replica {
             .await
     }
 
-    /// Stores a batch if the condition holds (S31, S32).
+    /// Stores a batch if the condition holds (S31, S32). `routed_by` is as in [`Self::append_routed`].
     ///
     /// # Errors
     /// [`Error::Conflict`], and those of any other batch.
     ///
     /// # Cancel safety
     /// A dropped call may have stored the batch.
-    pub async fn append_if(&self, batch: Bytes, condition: Condition) -> AppendResult {
+    pub async fn append_if(
+        &self,
+        batch: Bytes,
+        condition: Condition,
+        routed_by: u32,
+    ) -> AppendResult {
         if matches!(condition, Condition::Mark(_)) && self.state.with_marks(|_| ()).is_none() {
             self.command(RecordsCommand::EnableMarks).await?;
         }
-        let submit = |batch| self.submit_if(batch, condition);
+        let submit = |batch| self.submit_if(batch, condition, routed_by);
         match submit(batch.clone())?.await {
             // S18: a deposed leader lacks what its successor has stored.
             Err(Error::Conflict { actual }) if actual < condition.expected() => {
@@ -310,10 +315,11 @@ impl Replica {
         &self,
         batch: Bytes,
         condition: Condition,
+        routed_by: u32,
     ) -> Result<PendingAppend, Error> {
         let record_bytes_max = self.settings.read().record_bytes_max;
         self.append_queue
-            .submit(batch, Some(condition), 0, record_bytes_max)
+            .submit(batch, Some(condition), routed_by, record_bytes_max)
     }
 
     /// Committed batches from `from` on: at least one if there is any, then as many as fit

@@ -46,6 +46,7 @@ use crate::trace::{self, WarningLimit};
 pub(super) const RECORD_OVERHEAD_BYTES: usize = 64;
 /// After so long a wait for space, a record that any partition can take looks for another one.
 const SPACE_WAIT_MAX: Duration = Duration::from_millis(50);
+pub(crate) const LONG_DELAY: &str = "a record is due after the topic's `retention_ms`, so no queue would run it: name the queue in `retention_groups`, or raise `retention_ms`";
 
 /// What the handles of a producer share.
 pub(super) struct Inner {
@@ -209,25 +210,19 @@ impl Inner {
         {
             warn!(target: trace::DELAY, topic = &*topic.name, "{warning}");
         }
-        match record.due_ms().zip(topic.retention_ms) {
-            Some((due_ms, kept_ms)) if due_ms.saturating_sub(env::unix_ms()) > kept_ms => {
-                self.on_long_delay(topic)
-            }
-            _ => Ok(()),
+        match is_due_too_late(record, topic) {
+            true => self.on_long_delay(topic),
+            false => Ok(()),
         }
     }
 
     #[cold]
     fn on_long_delay(&self, topic: &Topic) -> Result<()> {
-        if topic.retention_groups.iter().any(|it| can_be_queue(it)) {
-            return Ok(());
-        }
-        let cause = "a record is due after the topic's `retention_ms`, so no queue would run it: name the queue in `retention_groups`, or raise `retention_ms`";
         if self.config.refuse_delays_beyond_retention {
-            return Err(Error::new(Code::InvalidArgument, cause));
+            return Err(Error::new(Code::InvalidArgument, LONG_DELAY));
         }
         if self.delay_warnings.lock().is_due() {
-            warn!(target: trace::DELAY, topic = &*topic.name, "{cause}");
+            warn!(target: trace::DELAY, topic = &*topic.name, "{LONG_DELAY}");
         }
         Ok(())
     }
@@ -383,6 +378,13 @@ impl Drop for Inner {
         self.results.pass_to_client(self.tasks.clone(), client);
         self.stop.cancel();
     }
+}
+
+/// Whether retention can delete the record before it is due.
+pub(crate) fn is_due_too_late(record: &Record, topic: &Topic) -> bool {
+    let times = record.due_ms().zip(topic.retention_ms);
+    times.is_some_and(|(due_ms, kept_ms)| due_ms.saturating_sub(env::unix_ms()) > kept_ms)
+        && !topic.retention_groups.iter().any(|it| can_be_queue(it))
 }
 
 /// The partition accepts nothing because its topic is gone.

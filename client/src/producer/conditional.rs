@@ -155,6 +155,8 @@ pub(crate) struct ConditionalBatch {
     pub(crate) batch: Bytes,
     pub(crate) records: u32,
     pub(crate) condition: Condition,
+    /// The partition count whose key ranges have routed the records, or 0 (S36).
+    pub(crate) routed_by: u32,
 }
 
 impl ConditionalBatch {
@@ -169,6 +171,7 @@ impl ConditionalBatch {
             partition: self.partition,
             batch: self.batch.clone(),
             condition: Some(self.condition),
+            routed_by: self.routed_by,
         };
         let leader = Destination::Leader(Arc::clone(&self.topic), self.partition);
         let (began, mut backoff, mut may_be_done) =
@@ -276,6 +279,7 @@ impl Producer {
             records: batch.record_count(),
             batch: batch.seal(stamp.1),
             condition: Condition::Offset(offset),
+            routed_by: 0,
         };
         let Some(sent) = inner
             .stop

@@ -55,6 +55,8 @@ use crate::env;
 use crate::error::{Result, SendError, Undelivered};
 use crate::record::{Record, Written};
 use accept::Inner;
+#[cfg(feature = "raw")]
+pub(crate) use accept::{LONG_DELAY, is_due_too_late};
 pub use conditional::Append;
 pub use config::{ProducerConfig, TopicTemplate};
 pub use kafka_partitioner::KafkaPartitioner;

@@ -171,6 +171,7 @@ impl Appender {
                 partition: self.partition.number,
                 batch: self.stamped(batch, 0)?,
                 condition: Some(append_if_request::Condition::Offset(self.bounds.end)),
+                routed_by: 0,
             };
             match self.ask(request).await.map(|answer| answer.result) {
                 Ok(Some(Ack(ack))) if ack.base_offset == self.bounds.end => return Ok(None),

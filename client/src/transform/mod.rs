@@ -529,6 +529,7 @@ impl<T> Outlet<T> {
                 base_sequence: mark,
             }),
             condition: Condition::Mark(pipe.mark),
+            routed_by: 0,
         };
         let (shared, partitions, lane_id) = (
             Arc::clone(&self.shared),

@@ -6660,6 +6660,9 @@ pub struct AppendIfRequest {
     pub partition: u32,
     #[prost(bytes = "bytes", tag = "3")]
     pub batch: ::prost::bytes::Bytes,
+    /// As in ProduceRequest. The condition is checked first. Brokers that do not know feature level 6 ignore it.
+    #[prost(uint32, tag = "6")]
+    pub routed_by: u32,
     #[prost(oneof = "append_if_request::Condition", tags = "4, 5")]
     pub condition: ::core::option::Option<append_if_request::Condition>,
 }

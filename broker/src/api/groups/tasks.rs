@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use qute_proto::access::Resource;
 use qute_proto::ids::TopicId;
-use qute_proto::task::{self, REPORTS_MAX};
+use qute_proto::task::{self, Kind, REPORTS_MAX};
 use qute_proto::topic::COMPACT_GROUP;
 use qute_proto::v1::{self, ErrorCode, Operation, TaskOutcome};
 use tonic::{Request, Response, Status};
@@ -78,6 +78,13 @@ impl Inner {
         metadata
             .require_level(features::TASKS, "recording a task")
             .await?;
+        // S25: an older replica would refuse the kind when it applies the report.
+        let is_of_relay = |id: &str| matches!(task::split_id(id), Some((Kind::Relay, _)));
+        if reports.iter().any(|it| is_of_relay(&it.id)) {
+            metadata
+                .require_level(features::RELAYS, "recording the task of a relay")
+                .await?;
+        }
         let coordinator = self.coordinator_of(&group, |_| true).await?;
         if self.lacks_a_table(&reports) {
             // If this fails, only the reports of the unknown tables are refused.

@@ -67,7 +67,8 @@ pub(super) async fn append(
     let _share = share.ok_or_else(|| refusal(Refused::Busy.into()))?;
     let replica = shared.replicas.get_writable::<Replica>(partition);
     let replica = replica.map_err(|refused| refusal(refused.into()))?;
-    match replica.append_if(request.batch, condition).await {
+    let appended = replica.append_if(request.batch, condition, request.routed_by);
+    match appended.await {
         Ok(ack) => Ok(Answer::Ack(BatchCounters::new().acknowledge(
             shared,
             partition.topic,

@@ -108,6 +108,7 @@ impl Periodic {
             batch: encode(std::iter::once(&record))?.seal(stamp),
             records: 1,
             condition: Condition::Mark(mark),
+            routed_by: 0,
         };
         let (answer, _) = batch.send(shared, deadline).await?;
         if let Answer::Ack(ack) = &answer {
@@ -128,6 +129,7 @@ impl Periodic {
             partition: PARTITION,
             batch: encode(std::iter::once(&record))?.seal(stamp),
             condition: Some(Condition::Offset(u64::MAX)),
+            routed_by: 0,
         };
         let leader = Destination::Leader(topic, PARTITION);
         shared.routing.ask(&leader, deadline, request).await?;

@@ -128,6 +128,7 @@ impl Writer<'_> {
             records: unsealed.record_count(),
             batch: unsealed.seal(stamp.1),
             condition: Condition::Offset(*end),
+            routed_by: 0,
         };
         if let (Answer::Actual(_), _) = batch.send(&source.client.shared, source.deadline()).await?
         {
