@@ -5,6 +5,8 @@
 //! | `error` | [`Error`] |
 //! | `driver` | all that differs between the drivers: [`Transaction`], [`Database`], and how to run a statement |
 //! | `tables` | the check for a missing table or right |
+//! | [`outbox`] | records that are sent if a transaction commits, and the SQL of their relay |
+//! | `relay` | the logic of that relay, which the simulation runs too |
 
 #![warn(missing_docs)]
 #![cfg_attr(
@@ -14,6 +16,9 @@
 
 mod driver;
 mod error;
+pub mod outbox;
+#[doc(hidden)]
+pub mod relay;
 mod tables;
 
 #[cfg(feature = "tokio-postgres")]

@@ -5,9 +5,10 @@ mod sqlx;
 #[cfg(feature = "tokio-postgres")]
 pub(crate) mod tokio_postgres;
 
+use std::str::FromStr;
+
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::stream::BoxStream;
 
 use crate::error::{Error, Result};
 
@@ -35,17 +36,22 @@ pub trait Sql: Send {
         parameters: &'a [Parameter<'a>],
     ) -> BoxFuture<'a, Result<Vec<Row>>>;
 
-    /// Runs several statements without parameters in one round trip.
-    fn script<'a>(&'a mut self, statements: &'a str) -> BoxFuture<'a, Result<()>>;
+    /// Runs several statements without parameters in one round trip, and returns the rows of all. Each column is text or null.
+    ///
+    /// Outside of a transaction, only this is safe behind a pooler: sqlx prepares a query in a round trip of its own.
+    fn script_rows<'a>(&'a mut self, statements: &'a str) -> BoxFuture<'a, Result<Vec<Row>>>;
+
+    /// As [`Self::script_rows`], without the rows.
+    fn script<'a>(&'a mut self, statements: &'a str) -> BoxFuture<'a, Result<()>> {
+        let rows = self.script_rows(statements);
+        Box::pin(async move { rows.await.map(drop) })
+    }
 }
 
 /// Opens connections. Other crates cannot name it, which seals [`Database`].
 pub trait Connect: Send + Sync + 'static {
     /// A connection that belongs to no pool, and closes when it is dropped. It keeps no prepared statements.
     fn open(&self) -> BoxFuture<'_, Result<Box<dyn Sql>>>;
-
-    /// An item for each notification on the channel, from a connection of its own. It ends with that connection.
-    fn listen(&self, channel: &'static str) -> BoxFuture<'_, Result<BoxStream<'static, ()>>>;
 }
 
 /// A parameter of a statement.
@@ -95,9 +101,34 @@ impl Row {
         let value = self.0.next().and_then(T::from_value);
         value.ok_or_else(unexpected_column)
     }
+
+    /// The next column of a script's row, which can be null.
+    pub(crate) fn optional<T: FromStr>(&mut self) -> Result<Option<T>> {
+        let parsed = self.take::<Option<String>>()?.map(|text| text.parse());
+        parsed.transpose().map_err(|_| unexpected_column())
+    }
+
+    /// The next column of a script's row.
+    pub(crate) fn number<T: FromStr>(&mut self) -> Result<T> {
+        self.optional()?.ok_or_else(unexpected_column)
+    }
 }
 
-fn unexpected_column() -> Error {
+/// The text as a constant in a script, whatever the server's encoding and settings are. A character other than printable ASCII
+/// is replaced by the text of its escape sequence.
+pub(crate) fn literal(text: &str) -> String {
+    let mut quoted = String::from("E'");
+    for character in text.chars() {
+        match character {
+            '\'' | '\\' => quoted.extend([character; 2]),
+            ' '..='~' => quoted.push(character),
+            _ => quoted.extend(std::iter::once('\\').chain(character.escape_unicode())),
+        }
+    }
+    quoted + "'"
+}
+
+pub(crate) fn unexpected_column() -> Error {
     Error::Setup("a column of Qute's tables has another type than their layout says".into())
 }
 

@@ -1,8 +1,7 @@
 //! The driver sqlx.
 
 use futures::future::BoxFuture;
-use futures::stream::{self, BoxStream, StreamExt as _};
-use sqlx::postgres::{PgConnection, PgListener, PgPool, PgPoolOptions, PgRow, Postgres};
+use sqlx::postgres::{PgConnection, PgPool, PgRow, Postgres};
 use sqlx::{AssertSqlSafe, Column as _, Executor as _, Row as _, TypeInfo as _};
 
 use super::{Connect, Database, Parameter, Row, Sql, Transaction, Value, unexpected_column};
@@ -31,8 +30,8 @@ impl Sql for sqlx::Transaction<'_, Postgres> {
         Box::pin(query(self, statement, parameters, true))
     }
 
-    fn script<'a>(&'a mut self, statements: &'a str) -> BoxFuture<'a, Result<()>> {
-        (**self).script(statements)
+    fn script_rows<'a>(&'a mut self, statements: &'a str) -> BoxFuture<'a, Result<Vec<Row>>> {
+        (**self).script_rows(statements)
     }
 }
 
@@ -45,9 +44,9 @@ impl Sql for PgConnection {
         Box::pin(query(self, statement, parameters, false))
     }
 
-    fn script<'a>(&'a mut self, statements: &'a str) -> BoxFuture<'a, Result<()>> {
-        let done = self.execute(sqlx::raw_sql(AssertSqlSafe(statements.to_owned())));
-        Box::pin(async move { Ok(done.await.map(drop)?) })
+    fn script_rows<'a>(&'a mut self, statements: &'a str) -> BoxFuture<'a, Result<Vec<Row>>> {
+        let rows = self.fetch_all(sqlx::raw_sql(AssertSqlSafe(statements.to_owned())));
+        Box::pin(async move { rows.await?.into_iter().map(decode_text).collect() })
     }
 }
 
@@ -70,6 +69,14 @@ async fn query(
     }
     let rows = connection.fetch_all(query).await?;
     rows.iter().map(decode).collect()
+}
+
+fn decode_text(row: PgRow) -> Result<Row> {
+    let values = (0..row.len()).map(|at| {
+        let text: Option<String> = row.try_get_unchecked(at)?;
+        Ok(text.map_or(Value::Null, Value::Text))
+    });
+    values.collect::<Result<_>>().map(Row::new)
 }
 
 fn decode(row: &PgRow) -> Result<Row> {
@@ -97,21 +104,5 @@ impl Connect for PgPool {
     fn open(&self) -> BoxFuture<'_, Result<Box<dyn Sql>>> {
         // Through the pool, since its hooks may set the search path or the role.
         Box::pin(async move { Ok(Box::new(self.acquire().await?.detach()) as Box<dyn Sql>) })
-    }
-
-    fn listen(&self, channel: &'static str) -> BoxFuture<'_, Result<BoxStream<'static, ()>>> {
-        Box::pin(async move {
-            // A listener keeps a connection of its pool, and the program's pool may have only one.
-            let options = (*self.connect_options()).clone();
-            let pool = PgPoolOptions::new().max_connections(1);
-            let mut listener = PgListener::connect_with(&pool.connect_lazy_with(options)).await?;
-            listener.eager_reconnect(false);
-            listener.listen(channel).await?;
-            let heard = stream::unfold(listener, |mut listener| async move {
-                listener.try_recv().await.ok()??;
-                Some(((), listener))
-            });
-            Ok(heard.boxed())
-        })
     }
 }

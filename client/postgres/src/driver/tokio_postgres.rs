@@ -4,11 +4,9 @@ use std::error::Error as _;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use futures::stream::{self, BoxStream, StreamExt as _};
-use tokio::sync::mpsc;
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{AsyncMessage, Client, Config, Socket};
+use tokio_postgres::{Client, Config, SimpleQueryMessage, Socket};
 
 use super::{Connect, Database, Parameter, Row, Sql, Transaction, Value, unexpected_column};
 use crate::error::{Error, Result};
@@ -37,8 +35,8 @@ impl Sql for tokio_postgres::Transaction<'_> {
         Box::pin(query(self.client(), statement, parameters))
     }
 
-    fn script<'a>(&'a mut self, statements: &'a str) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move { Ok(self.batch_execute(statements).await?) })
+    fn script_rows<'a>(&'a mut self, statements: &'a str) -> BoxFuture<'a, Result<Vec<Row>>> {
+        Box::pin(script(self.client(), statements))
     }
 }
 
@@ -46,6 +44,22 @@ async fn query(client: &Client, statement: &str, parameters: &[Parameter<'_>]) -
     let typed = Vec::from_iter(parameters.iter().map(typed));
     let rows = client.query_typed(statement, &typed).await?;
     rows.iter().map(decode).collect()
+}
+
+async fn script(client: &Client, statements: &str) -> Result<Vec<Row>> {
+    let mut rows = Vec::new();
+    for message in client.simple_query(statements).await? {
+        if let SimpleQueryMessage::Row(row) = message {
+            let value = |at| {
+                Ok(row
+                    .try_get(at)?
+                    .map_or(Value::Null, |it| Value::Text(it.into())))
+            };
+            let values = (0..row.len()).map(value);
+            rows.push(Row::new(values.collect::<Result<_>>()?));
+        }
+    }
+    Ok(rows)
 }
 
 fn typed<'a>(parameter: &'a Parameter<'_>) -> (&'a (dyn ToSql + Sync), Type) {
@@ -80,7 +94,6 @@ fn decode(row: &tokio_postgres::Row) -> Result<Row> {
 /// A client with the task that drives its connection. Dropping it closes the socket, even if the server is silent.
 pub(crate) struct Connection {
     pub(crate) client: Client,
-    notifications: mpsc::Receiver<()>,
     task: tokio::task::JoinHandle<()>,
 }
 
@@ -99,8 +112,8 @@ impl Sql for Connection {
         Box::pin(query(&self.client, statement, parameters))
     }
 
-    fn script<'a>(&'a mut self, statements: &'a str) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move { Ok(self.client.batch_execute(statements).await?) })
+    fn script_rows<'a>(&'a mut self, statements: &'a str) -> BoxFuture<'a, Result<Vec<Row>>> {
+        Box::pin(script(&self.client, statements))
     }
 }
 
@@ -127,22 +140,10 @@ impl Connector {
         Self(Arc::new(move || {
             let (config, tls) = (config.clone(), tls.clone());
             Box::pin(async move {
-                let (client, mut connection) = config.connect(tls).await?;
-                let (notify, notifications) = mpsc::channel(1);
-                let task = tokio::spawn(async move {
-                    let mut messages = stream::poll_fn(move |cx| connection.poll_message(cx));
-                    while let Some(Ok(message)) = messages.next().await {
-                        if matches!(message, AsyncMessage::Notification(_)) {
-                            // One that waits stands for all.
-                            _ = notify.try_send(());
-                        }
-                    }
-                });
-                Ok(Connection {
-                    client,
-                    notifications,
-                    task,
-                })
+                let (client, connection) = config.connect(tls).await?;
+                // The client's calls report a failure.
+                let task = qute_env::task::spawn(async move { drop(connection.await) });
+                Ok(Connection { client, task })
             })
         }))
     }
@@ -163,17 +164,5 @@ impl Database for Connector {}
 impl Connect for Connector {
     fn open(&self) -> BoxFuture<'_, Result<Box<dyn Sql>>> {
         Box::pin(async move { Ok(Box::new(self.connection().await?) as Box<dyn Sql>) })
-    }
-
-    fn listen(&self, channel: &'static str) -> BoxFuture<'_, Result<BoxStream<'static, ()>>> {
-        Box::pin(async move {
-            let mut connection = self.connection().await?;
-            connection.script(&format!("LISTEN {channel}")).await?;
-            let heard = stream::unfold(connection, |mut connection| async move {
-                connection.notifications.recv().await?;
-                Some(((), connection))
-            });
-            Ok(heard.boxed())
-        })
     }
 }

@@ -1,0 +1,172 @@
+//! Rows that Qute refuses, and failures that are no fault of a row.
+
+use anyhow::Result;
+use qute_client::{Record, TopicChanges, TopicSpec};
+use qute_testkit::wire::ErrorCode;
+use qute_testkit::{Call, Fault, Refusal};
+
+use super::{Relay, Shop, order};
+use crate::harness::until;
+
+async fn causes(shop: &Shop) -> Result<Vec<String>> {
+    let query = sqlx::query_scalar("SELECT cause FROM qute_outbox_refused ORDER BY id");
+    Ok(query.fetch_all(&shop.db.pool).await?)
+}
+
+/// The block of the manual that begins so.
+fn manual(begin: &str) -> &'static str {
+    let manual = include_str!("../../../../../docs/POSTGRES.md");
+    let block = &manual[manual.find(begin).unwrap()..];
+    &block[..block.find("```").unwrap()]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_rows_are_set_aside_with_their_causes_and_stop_no_others() -> Result<()> {
+    let shop = Shop::open(1).await?;
+    let small = TopicSpec::new("small").config("record_bytes_max", "1000");
+    shop.create_topic(small).await?;
+    let bad = [
+        ("'ordres', 'lost', NULL, NULL", "does not exist"),
+        ("E'a''b\\\\é\\n', '', NULL, NULL", "'\\''"),
+        ("'é', '', NULL, NULL", "\\u{e9}"),
+        ("repeat('x', 5000), '', NULL, NULL", "249"),
+        ("'__cluster', '', NULL, NULL", "reserved"),
+        ("'small', repeat('x', 1001)::bytea, NULL, NULL", "1000"),
+        (
+            "'orders', repeat('x', 30000000)::bytea, NULL, NULL",
+            "about 30000064 bytes",
+        ),
+        ("'orders', '', 1, NULL", "no partition 1"),
+        ("'orders', '', -1, NULL", "negative"),
+        ("'orders', '', NULL, '{name}'", "odd number"),
+        ("'orders', '', NULL, '{NULL,value}'", "name of a header"),
+        ("'orders', '', NULL, ARRAY['\\xff'::bytea, '']", "not UTF-8"),
+        (
+            "'orders', '', NULL, array_fill(''::bytea, '{2050}')",
+            "1024",
+        ),
+    ];
+    let mut script = String::new();
+    for (number, (values, _)) in bad.iter().enumerate() {
+        script += &format!(
+            "INSERT INTO qute_outbox (topic, value, partition, headers) VALUES ({values});
+            INSERT INTO qute_outbox (topic, value, timestamp_ms) VALUES ('orders', '{number}', '{}');",
+            [i64::MIN, i64::MAX][number % 2]
+        );
+    }
+    shop.db.run(&script).await?;
+    let relay = Relay::start(&shop.client, shop.db.connector());
+    shop.expect_numbers(0..bad.len() as u64).await?;
+    let found = causes(&shop).await?;
+    assert_eq!(found.len(), bad.len());
+    for (cause, (values, expected)) in found.iter().zip(bad) {
+        assert!(cause.contains(expected), "{values}: {cause}");
+    }
+    relay.until_logged("qute_outbox_refused").await?;
+    shop.until_task("the task names the refused row", |task| {
+        let failure = task.failures.iter().find(|it| it.topic == "ordres");
+        failure.is_some_and(|it| it.error.contains("1 row is set aside"))
+    })
+    .await?;
+
+    shop.cluster.create_topic("ordres", 1).await?;
+    shop.db.run(manual("WITH again AS")).await?;
+    shop.db.run("DELETE FROM qute_outbox_refused").await?;
+    shop.db.run(manual("INSERT INTO qute_outbox (")).await?;
+    shop.until_rows(0).await?;
+    assert_eq!(shop.values("ordres").await?, ["lost"]);
+    let last = shop.read("orders").await?.pop().unwrap();
+    assert!(last.header("qute-deliver-at").is_some());
+    (shop.until_task("the task is well", |task| task.failures_total == 0)).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn row_that_becomes_too_large_in_flight_leaves_its_batch() -> Result<()> {
+    let shop = Shop::open(1).await?;
+    let lost = shop.inject(Fault::drop_request(Call::AppendIf));
+    shop.commit([order("a"), order(&"x".repeat(2000)), order("b")])
+        .await?;
+    let _relay = shop.relay();
+    until("the batch is in flight", async || Ok(lost.hits() > 0)).await?;
+    let lower = TopicChanges::new().set("record_bytes_max", "1000");
+    shop.client.admin().alter_topic("orders", lower).await?;
+    let producer = shop.client.producer(Default::default())?;
+    let large = Record::to("orders").key("probe").value(vec![0; 2000]);
+    until("the limit holds", async || {
+        Ok(producer.send(large.clone()).await.is_err())
+    })
+    .await?;
+    lost.stop();
+    shop.until_rows(0).await?;
+    let mut values = shop.values("orders").await?;
+    values.retain(|it| !it.starts_with('\0'));
+    assert_eq!(values, ["a", "b"]);
+    assert!(causes(&shop).await?[0].contains("1000"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn denial_sets_rows_aside_only_if_the_relay_has_its_own_right() -> Result<()> {
+    let shop = Shop::open(1).await?;
+    let denied = shop.inject(Fault::refuse(
+        Call::AppendIf,
+        Refusal::new(ErrorCode::Denied),
+    ));
+    let stranger = shop.inject(Fault::edit_metadata(|it| it.rights.fill(0)));
+    shop.commit([order("denied")]).await?;
+    let relay = shop.relay();
+    relay.until_logged("may have the wrong login").await?;
+    until("it has tried again", async || Ok(denied.hits() > 2)).await?;
+    assert_eq!((shop.rows().await?, causes(&shop).await?.len()), (1, 0));
+
+    stranger.stop();
+    shop.until_rows(0).await?;
+    denied.stop();
+    shop.commit([order("allowed")]).await?;
+    shop.until_rows(0).await?;
+    assert_eq!(shop.values("orders").await?, ["allowed"]);
+    assert_eq!(causes(&shop).await?.len(), 1);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn relay_without_rights_leaves_the_lease_to_one_that_has_them() -> Result<()> {
+    let shop = Shop::open(1).await?;
+    let other = qute_testkit::Cluster::start(1).await?;
+    other.create_topic("orders", 1).await?;
+    let proxy = other.proxy(0)?;
+    proxy.inject(Fault::refuse(
+        Call::AppendIf,
+        Refusal::new(ErrorCode::Denied),
+    ));
+    proxy.inject(Fault::edit_metadata(|it| it.rights.fill(0)));
+    shop.commit_numbers(0..10).await?;
+    let hindered = Relay::start(&other.client().await?, shop.db.pool.clone());
+    hindered.until_logged("may have the wrong login").await?;
+    let _able = shop.relay();
+    shop.expect_numbers(0..10).await?;
+    hindered
+        .until_logged("lets any other relay take over")
+        .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn partition_without_a_leader_stops_no_other_and_is_reported() -> Result<()> {
+    let shop = Shop::open(2).await?;
+    let orders = shop.client.admin().describe_topic("orders").await?;
+    let stuck = Fault::refuse(Call::AppendIf, Refusal::not_leader());
+    let stuck = shop.inject(stuck.topic(orders.id).partition(0));
+    let _relay = shop.relay();
+    shop.commit_numbers(0..8000).await?;
+    let keys = (0..16).filter(|it| orders.partition_of(format!("k{it}").as_bytes()) == 0);
+    shop.until_rows(500 * i64::try_from(keys.count())?).await?;
+    shop.until_task("the task names the topic", |task| {
+        let failure = task.failures.first();
+        failure.is_some_and(|it| it.topic == "orders" && it.error.contains("rows wait"))
+    })
+    .await?;
+    stuck.stop();
+    shop.expect_numbers(0..8000).await?;
+    assert_eq!(causes(&shop).await?.len(), 0);
+    Ok(())
+}
