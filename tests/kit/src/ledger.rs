@@ -73,6 +73,10 @@ impl Ledger {
                 }
                 Some(FetchKind::Credit(_)) | None => return Asked::Steering,
             },
+            Call::AppendIf => {
+                let request = message.read::<v1::AppendIfRequest>();
+                return Asked::Item(request.map(|it| place(&it.topic_id, it.partition)));
+            }
             _ => return Asked::Item(None),
         };
         let under_way = self.meters.begin(self.call);
@@ -146,6 +150,11 @@ impl Ledger {
             Call::Metadata | Call::WatchMetadata => v1::MetadataResponse {
                 error,
                 ..v1::MetadataResponse::default()
+            }
+            .encode_to_vec(),
+            Call::AppendIf => v1::AppendIfResponse {
+                error,
+                result: None,
             }
             .encode_to_vec(),
             Call::CreateTopic => v1::CreateTopicResponse {
