@@ -26,6 +26,11 @@ pub struct Cookbook;
 #[cfg(doctest)]
 pub struct Work;
 
+/// The manual of `qute-postgres`.
+#[doc = include_str!("../../docs/POSTGRES.md")]
+#[cfg(doctest)]
+pub struct Postgres;
+
 /// The manual of tables.
 #[doc = include_str!("../../docs/TABLES.md")]
 #[cfg(doctest)]

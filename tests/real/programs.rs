@@ -233,7 +233,6 @@ fn examples_with_their_own_input_reach_their_result() -> Result<()> {
         ("dead_letters", "each charged once"),
         ("group_workers", "6000 orders handled"),
         ("interceptors", "set aside at masked-dead"),
-        ("outbox", "2000 entries, each exactly once"),
         ("stats", "batches, read "),
     ] {
         let program = Qute::new(&example(name)?).limit(LOAD_LIMIT);

@@ -11,7 +11,7 @@ use qute_proto::batch::{RECORD_BYTES_MAX, RecordHeader};
 use qute_proto::ids::{ProducerId, TopicId};
 use qute_proto::partition::Partitioner;
 
-use crate::error::Result;
+use crate::error::{Error, Result};
 
 /// For how long no other relay takes over after a write. Safety does not depend on it.
 pub const LEASE: Duration = Duration::from_secs(5);
@@ -33,6 +33,12 @@ pub trait Store: Send {
 
     /// The topics that have rows set aside.
     fn refused(&mut self) -> BoxFuture<'_, Result<Vec<Refused>>>;
+}
+
+/// The error of a store that has not answered.
+#[must_use]
+pub fn failure(message: &str) -> Error {
+    Error::database(message)
 }
 
 /// What a relay takes over.

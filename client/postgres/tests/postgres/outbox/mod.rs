@@ -1,5 +1,8 @@
 //! The outbox and its relay, against PostgreSQL and an embedded cluster.
 
+#[allow(dead_code, reason = "its `main` is not called")]
+#[path = "../../../../../examples/outbox.rs"]
+mod example;
 mod failures;
 mod refusals;
 mod rows;

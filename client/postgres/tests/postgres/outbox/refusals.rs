@@ -13,6 +13,10 @@ async fn causes(shop: &Shop) -> Result<Vec<String>> {
     Ok(query.fetch_all(&shop.db.pool).await?)
 }
 
+fn no_rights() -> Fault {
+    Fault::edit_metadata(Call::Metadata, |it| it.rights.fill(0))
+}
+
 /// The block of the manual that begins so.
 fn manual(begin: &str) -> &'static str {
     let manual = include_str!("../../../../../docs/POSTGRES.md");
@@ -112,7 +116,7 @@ async fn denial_sets_rows_aside_only_if_the_relay_has_its_own_right() -> Result<
         Call::AppendIf,
         Refusal::new(ErrorCode::Denied),
     ));
-    let stranger = shop.inject(Fault::edit_metadata(|it| it.rights.fill(0)));
+    let stranger = shop.inject(no_rights());
     shop.commit([order("denied")]).await?;
     let relay = shop.relay();
     relay.until_logged("may have the wrong login").await?;
@@ -139,7 +143,7 @@ async fn relay_without_rights_leaves_the_lease_to_one_that_has_them() -> Result<
         Call::AppendIf,
         Refusal::new(ErrorCode::Denied),
     ));
-    proxy.inject(Fault::edit_metadata(|it| it.rights.fill(0)));
+    proxy.inject(no_rights());
     shop.commit_numbers(0..10).await?;
     let hindered = Relay::start(&other.client().await?, shop.db.pool.clone());
     hindered.until_logged("may have the wrong login").await?;

@@ -226,3 +226,15 @@ async fn relay_needs_only_the_rights_that_it_names_and_no_data_in_its_tables() -
     assert_eq!(shop.values("orders").await?, ["kept"]);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn example_sends_the_committed_orders() -> Result<()> {
+    let shop = Shop::open(3).await?;
+    super::example::shop(&shop.client, &shop.db.pool).await?;
+    let committed = sqlx::query_scalar("SELECT id::text FROM outbox_example ORDER BY 1");
+    let committed: Vec<String> = committed.fetch_all(&shop.db.pool).await?;
+    let mut sent = shop.values("orders").await?;
+    sent.sort();
+    assert_eq!((sent.len(), sent), (360, committed));
+    Ok(())
+}
