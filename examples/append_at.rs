@@ -7,9 +7,10 @@
 //! ```
 
 use anyhow::{Context, Result, ensure};
-use qute_client::{Append, Client, OffsetSpec, Position, ProducerConfig, Record, Topics};
+use qute_client::{Append, Client, OffsetSpec, ProducerConfig, Topic};
 
-const LEDGER: (&str, u32) = ("accounts", 0);
+/// The key is the account, and the value is an amount.
+const LEDGER: Topic<i64> = Topic::json("accounts");
 
 #[tokio::main]
 async fn main() -> Result<()> {
@@ -21,13 +22,10 @@ async fn main() -> Result<()> {
     let amount: i64 = amount.parse().context("the amount is no number")?;
     let client = Client::from_env().await?;
     let producer = client.producer(ProducerConfig::default())?;
-    let mut ledger = client
-        .consumer(Topics::partitions([LEDGER]))
-        .start(Position::Start)
-        .open()
-        .await?;
-    let ends = client
-        .list_offsets(LEDGER.0, &[(LEDGER.1, OffsetSpec::End)])
+    let mut ledger = client.reader(LEDGER).topics((LEDGER, 0)).open().await?;
+    let admin = client.admin();
+    let ends = admin
+        .list_offsets(LEDGER.name(), &[(0, OffsetSpec::End)])
         .await?;
     let (mut balance, mut read, mut end) =
         (amount, 0, ends.first().context("no partition")?.offset);
@@ -35,15 +33,13 @@ async fn main() -> Result<()> {
         while read < end {
             let event = ledger.next().await.context("the ledger has ended")??;
             if event.key_str()? == account {
-                balance += event.value_str()?.parse::<i64>()?;
+                balance += *event;
             }
-            read = event.offset + 1;
+            read = event.record().offset + 1;
         }
         ensure!(balance >= 0, "{account} lacks {}", -balance);
-        let event = Record::to(LEDGER.0)
-            .key(account.clone())
-            .value(amount.to_string());
-        match producer.append_at(LEDGER, end, [event]).await? {
+        let event = LEDGER.record(&amount)?.key(&account);
+        match producer.append_at((LEDGER, 0), end, [event]).await? {
             Append::Stored { .. } => break,
             // Somebody else was first, and may have spent the money.
             Append::Conflict { end: later } => end = later,

@@ -7,7 +7,9 @@
 
 use anyhow::{Context, Result};
 use qute_archive::{Archive, Archiver};
-use qute_client::{Client, Position};
+use qute_client::{Client, Position, Topic};
+
+const LINES: Topic<String> = Topic::text("lines");
 
 #[tokio::main]
 async fn main() -> Result<()> {
@@ -23,14 +25,10 @@ async fn main() -> Result<()> {
     archiver.run_to_end().await?;
     eprintln!("archived {} new records", archiver.status().records);
 
-    let consumer = client.consumer(topic.as_str()).archive(archive);
-    let mut records = consumer
-        .start(Position::Start)
-        .until(Position::End)
-        .open()
-        .await?;
-    while let Some(record) = records.next().await {
-        println!("{}", record?.value_str()?);
+    let reader = client.reader(LINES.named(topic)).archive(archive);
+    let mut lines = reader.until(Position::End).open().await?;
+    while let Some(line) = lines.next().await {
+        println!("{}", *line?);
     }
     Ok(())
 }

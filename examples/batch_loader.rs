@@ -8,15 +8,18 @@
 use std::io::BufRead;
 
 use anyhow::{Context, Result};
-use qute_client::{Client, Compression, Producer, ProducerConfig, Record, TopicTemplate};
+use qute_client::{Client, Compression, Producer, ProducerConfig, Topic, TopicTemplate};
+
+/// The values are stored as they come.
+const ORDERS: Topic<String> = Topic::text("orders");
 
 /// Accepts all lines. [`Producer::flush`] says then whether they are stored.
-pub async fn load(producer: &Producer, input: impl BufRead) -> Result<()> {
+async fn load(producer: &Producer, input: impl BufRead) -> Result<()> {
     for line in input.lines() {
         let line = line?;
         let (key, value) = line.split_once('\t').context("a line without a tab")?;
+        let record = ORDERS.record(&value.to_owned())?.key(key);
         // Waits while the buffer is full.
-        let record = Record::to("orders").key(key).value(value);
         producer.enqueue(record).await?;
     }
     Ok(())

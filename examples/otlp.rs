@@ -6,11 +6,12 @@
 //! ```
 
 use qute_client::{
-    Client, ConsumedRecord, HandlerError, Position, ProducerConfig, Record, RunPolicy,
-    shutdown_signal,
+    Client, HandlerError, Message, Position, ProducerConfig, Topic, shutdown_signal,
 };
 
-async fn charge(order: ConsumedRecord) -> Result<(), HandlerError> {
+const ORDERS: Topic<String> = Topic::text("orders");
+
+async fn charge(order: Message<String>) -> Result<(), HandlerError> {
     println!("charged {}", order.key_str()?);
     Ok(())
 }
@@ -20,18 +21,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let traces = qute_client::otel::export_otlp("shop")?;
     let client = Client::from_env().await?;
     let producer = client.producer(ProducerConfig::default())?;
-    producer
-        .send(Record::to("orders").key("order-1").value("a book"))
-        .await?;
+    let order = ORDERS.record(&"a book".to_owned())?;
+    producer.send(order.key("order-1")).await?;
 
-    let orders = client
-        .consumer("orders")
-        .group("charges")
-        .until(Position::End);
-    orders
-        .open()
-        .await?
-        .run(RunPolicy::default(), charge, shutdown_signal())
-        .await?;
+    let charges = client.group(ORDERS, "charges").until(Position::End);
+    charges.run(charge, shutdown_signal()).await?;
     Ok(traces.shutdown()?)
 }

@@ -1,46 +1,30 @@
-//! Writes keyed records and prints where each one went.
+//! Writes keyed records, and prints where each one went. It creates the topic if that is missing.
 //!
 //! ```sh
-//! cargo run --example producer -- --bootstrap 127.0.0.1:7700 --topic greetings --count 10
+//! cargo run --example producer
 //! ```
+//!
+//! `QUTE_BOOTSTRAP` names the cluster, as for all programs here that use `Client::from_env`. Without it, it is the one at
+//! 127.0.0.1:7700, where `qute dev` listens.
 
 use std::time::Duration;
 
-use anyhow::Result;
-use clap::Parser;
-use qute_client::{Client, ErrorKind, ProducerConfig, Record, TopicSpec};
+use qute_client::{Client, ProducerConfig, Topic, TopicTemplate};
 
-#[derive(Parser)]
-struct Args {
-    /// Bootstrap brokers
-    #[arg(short, long, env = "QUTE_BOOTSTRAP", default_value = "127.0.0.1:7700")]
-    bootstrap: String,
-    /// Topic; created if it is missing
-    #[arg(long, default_value = "greetings")]
-    topic: String,
-    /// How many records
-    #[arg(long, default_value_t = 10)]
-    count: u32,
-}
+const GREETINGS: Topic<String> = Topic::text("greetings");
 
 #[tokio::main]
-async fn main() -> Result<()> {
-    let args = Args::parse();
-    let client = Client::connect(&args.bootstrap).await?;
-    match client.create_topic(TopicSpec::new(&args.topic)).await {
-        Err(error) if error.kind() != ErrorKind::Exists => return Err(error.into()),
-        _ => {}
-    }
-    let producer = client.producer(ProducerConfig::default())?;
-    for number in 0..args.count {
-        let record = Record::to(args.topic.as_str())
-            .key(format!("name-{}", number % 3))
-            .value(format!("hello {number}"));
-        let written = producer.send(record).await?;
-        println!(
-            "hello {number}: partition {} offset {:?}",
-            written.partition, written.offset
-        );
+async fn main() -> qute_client::Result<()> {
+    let client = Client::from_env().await?;
+    let config = ProducerConfig::default().create_topics(TopicTemplate::default());
+    let producer = client.producer(config)?;
+    for number in 0..10 {
+        let (name, greeting) = (format!("name-{}", number % 3), format!("hello {number}"));
+        let written = producer
+            .send(GREETINGS.record(&greeting)?.key(name))
+            .await?;
+        let (partition, offset) = (written.partition, written.offset);
+        println!("{greeting}: partition {partition}, offset {offset:?}");
     }
     Ok(producer.close(Duration::from_secs(10)).await?)
 }

@@ -9,10 +9,7 @@
 
 use std::time::Duration;
 
-use qute_client::{
-    Client, ConsumedRecord, HandlerError, Producer, ProducerConfig, Record, RunPolicy,
-    shutdown_signal,
-};
+use qute_client::{Client, Message, Producer, ProducerConfig, Topic, shutdown_signal};
 
 #[derive(serde::Deserialize, serde::Serialize)]
 struct Mail {
@@ -21,41 +18,37 @@ struct Mail {
     is_reminder: bool,
 }
 
-async fn send(producer: Producer, job: ConsumedRecord) -> Result<(), HandlerError> {
-    let Mail { to, is_reminder } = job.json()?;
-    if is_reminder {
-        println!("reminded {to}");
+const MAILS: Topic<Mail> = Topic::json("mails");
+
+async fn send(mail: Message<Mail>, producer: Producer) -> anyhow::Result<()> {
+    if mail.is_reminder {
+        println!("reminded {}", mail.to);
         return Ok(());
     }
-    println!("welcomed {to} in attempt {}", job.attempt);
-    // Until it is due, the reminder takes no worker's slot.
-    let reminder = Record::to("mails").json(&Mail {
-        to,
+    println!("welcomed {} in attempt {}", mail.to, mail.attempt());
+    let reminder = MAILS.record(&Mail {
         is_reminder: true,
+        ..mail.into_value()
     })?;
-    producer
-        .send(reminder.deliver_after(Duration::from_secs(2)))
-        .await?;
+    // Until it is due, the reminder takes no worker's slot.
+    let delay = Duration::from_secs(2);
+    producer.send(reminder.deliver_after(delay)).await?;
     Ok(())
 }
 
 #[tokio::main]
 async fn main() -> qute_client::Result<()> {
+    tracing_subscriber::fmt().init();
     let client = Client::from_env().await?;
-    let producer = client.producer(ProducerConfig::default())?;
-    let mails = client.consumer("mails").queue("mailer").open().await?;
-    let policy = RunPolicy::default()
+    let report = client
+        .queue(MAILS, "mailer")
+        .state(client.producer(ProducerConfig::default())?)
         .concurrency(4)
         .attempts_max(20)
         .backoff(Duration::from_secs(1), Duration::from_secs(300))
         .keep_going(true)
-        .dead_letters("mails-failed");
-    let report = mails
-        .run(
-            policy,
-            move |job| send(producer.clone(), job),
-            shutdown_signal(),
-        )
+        .dead_letters("mails-failed")
+        .run(send, shutdown_signal())
         .await?;
     println!("{report:?}");
     Ok(())

@@ -9,29 +9,26 @@
 
 use std::time::Duration;
 
-use qute_client::{
-    Client, ConsumedRecord, Failure, HandlerError, Record, RunPolicy, shutdown_signal,
-};
+use qute_client::{Client, Failure, Message, Record, Topic, shutdown_signal};
 
-async fn by_carrier(flight: ConsumedRecord) -> Result<Option<Record>, HandlerError> {
-    let carrier = flight.value_str()?.split(',').nth(9);
+/// Each value is a line of CSV.
+const FLIGHTS: Topic<String> = Topic::text("flights");
+const BY_CARRIER: Topic<String> = Topic::text("flights-by-carrier");
+
+async fn by_carrier(flight: Message<String>) -> anyhow::Result<Option<Record>> {
+    let carrier = flight.split(',').nth(9);
     let carrier = carrier.ok_or_else(|| Failure::never_retry("a flight without a carrier"))?;
-    Ok(Some(
-        flight.copy_to("flights-by-carrier").key(carrier.to_owned()),
-    ))
+    Ok(Some(BY_CARRIER.record(&flight)?.key(carrier)))
 }
 
 #[tokio::main]
 async fn main() -> qute_client::Result<()> {
     let client = Client::from_env().await?;
-    let flights = client.consumer("flights").group("by-carrier");
-    // The partitions of a member that is killed wait for so long.
-    let flights = flights
+    let report = client
+        .group(FLIGHTS, "by-carrier")
+        // The partitions of a member that is killed wait for so long.
         .session_timeout(Duration::from_secs(3))
-        .open()
-        .await?;
-    let report = flights
-        .transform(RunPolicy::default(), by_carrier, shutdown_signal())
+        .transform(by_carrier, shutdown_signal())
         .await?;
     println!("{report:?}");
     Ok(())

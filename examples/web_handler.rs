@@ -12,7 +12,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::post;
 use axum::{Json, Router};
-use qute_client::{Client, Producer, ProducerConfig, Record, SendError, shutdown_signal};
+use qute_client::{Client, Producer, ProducerConfig, SendError, Topic, shutdown_signal};
 
 #[derive(serde::Serialize, serde::Deserialize)]
 struct Order {
@@ -20,11 +20,13 @@ struct Order {
     item: String,
 }
 
+const ORDERS: Topic<Order> = Topic::json("orders");
+
 async fn place(State(producer): State<Producer>, Json(order): Json<Order>) -> StatusCode {
-    let Ok(record) = Record::to("orders").key(&order.id).json(&order) else {
+    let Ok(record) = ORDERS.record(&order) else {
         return StatusCode::BAD_REQUEST;
     };
-    match producer.send(record).await {
+    match producer.send(record.key(order.id)).await {
         Ok(_) => StatusCode::CREATED,
         // The caller can safely try again.
         Err(SendError::NotWritten { .. }) => StatusCode::SERVICE_UNAVAILABLE,

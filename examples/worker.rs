@@ -1,30 +1,34 @@
-//! Handles the records of a topic, with retries, dead letters and a graceful stop.
+//! A member of a group, with state, retries, dead letters and a graceful stop.
 //!
 //! ```sh
 //! qute topic create orders
 //! qute topic create orders-failed
 //! cargo run --example worker
+//! echo '{"id": "7"}' | qute produce orders -k ann
 //! ```
-//!
-//! `QUTE_BOOTSTRAP` names the cluster, as for all programs here that use `Client::from_env`. Without it, it is the one at
-//! 127.0.0.1:7700, where `qute dev` listens.
 
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
-use qute_client::{
-    Client, ConsumedRecord, Failure, HandlerError, RunPolicy, RunReport, shutdown_signal,
-};
+use qute_client::{Client, Failure, Message, Topic, shutdown_signal};
 
-#[derive(serde::Deserialize)]
+#[derive(serde::Deserialize, serde::Serialize)]
 struct Order {
     id: String,
 }
 
-async fn charge(order: ConsumedRecord) -> Result<(), HandlerError> {
-    // An order that does not parse becomes a dead letter at once.
-    let order: Order = order.json()?;
-    // Any other error is retried for an hour, and blocks only orders with the same key.
-    if tokio::fs::try_exists("bank-is-closed").await? {
+const ORDERS: Topic<Order> = Topic::json("orders");
+
+/// Stands for a payment service, which is closed while a file exists.
+struct Bank {
+    closed_sign: PathBuf,
+}
+
+/// An error is retried for an hour, and holds up only the orders with the same key. A value that is no `Order` never gets
+/// here: it becomes a dead letter at once.
+async fn charge(order: Message<Order>, bank: Arc<Bank>) -> anyhow::Result<()> {
+    if tokio::fs::try_exists(&bank.closed_sign).await? {
         let pause = Duration::from_secs(60);
         return Err(Failure::retry_after(pause, "the bank is closed").into());
     }
@@ -32,21 +36,19 @@ async fn charge(order: ConsumedRecord) -> Result<(), HandlerError> {
     Ok(())
 }
 
-/// Charges orders until `stop` ends. Tests call it as well.
-pub async fn billing(
-    client: &Client,
-    stop: impl Future<Output = ()>,
-) -> qute_client::Result<RunReport> {
-    let orders = client.consumer("orders").group("billing").open().await?;
-    let policy = RunPolicy::default().concurrency(64);
-    let policy = policy.dead_letters("orders-failed");
-    orders.run(policy, charge, stop).await
-}
-
 #[tokio::main]
 async fn main() -> qute_client::Result<()> {
-    // On SIGTERM or ctrl-c, it finishes what has begun, commits, and leaves the group.
-    let report = billing(&Client::from_env().await?, shutdown_signal()).await?;
+    tracing_subscriber::fmt().init();
+    let client = Client::from_env().await?;
+    let closed_sign = "bank-is-closed".into();
+    let report = client
+        .group(ORDERS, "billing")
+        .state(Arc::new(Bank { closed_sign }))
+        .concurrency(64)
+        .dead_letters("orders-failed")
+        // On SIGTERM or ctrl-c, it finishes what has begun, commits, and leaves the group.
+        .run(charge, shutdown_signal())
+        .await?;
     println!("{report:?}");
     Ok(())
 }

@@ -13,9 +13,9 @@ use anyhow::{Context, Result, ensure};
 use futures::future::join_all;
 use qute_broker::Broker;
 use qute_broker::Config;
-use qute_client::{Client, Position, Producer, ProducerConfig, Record, TopicSpec};
+use qute_client::{Client, Position, Producer, ProducerConfig, Record, Topic, TopicSpec};
 
-const TOPIC: &str = "orders";
+const ORDERS: Topic<usize> = Topic::json("orders");
 const RECORDS: usize = 20_000;
 const CUSTOMERS: usize = 500;
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -30,9 +30,10 @@ async fn main() -> Result<()> {
 
     let client = Client::connect(&bootstrap).await?;
     client
-        .create_topic(TopicSpec::new(TOPIC).partitions(6).replicas(3))
+        .admin()
+        .create_topic(TopicSpec::new(ORDERS).partitions(6).replicas(3))
         .await?;
-    println!("topic {TOPIC}: 6 partitions, 3 replicas of each");
+    println!("topic orders: 6 partitions, 3 replicas of each");
 
     let producer = client.producer(ProducerConfig::default())?;
     let start = Instant::now();
@@ -113,11 +114,9 @@ fn free_addresses(count: usize) -> Result<Vec<String>> {
 }
 
 /// Order `number` of the shop: the customer is its key, so a customer's orders keep their order.
-fn order(number: usize) -> Record {
-    let customer = number % CUSTOMERS;
-    Record::to(TOPIC)
-        .key(format!("customer-{customer}"))
-        .value(number.to_string())
+fn order(number: usize) -> Result<Record> {
+    let customer = format!("customer-{}", number % CUSTOMERS);
+    Ok(ORDERS.record(&number)?.key(customer))
 }
 
 /// Writes these orders, as many in flight as the producer's buffer takes, and waits for every
@@ -125,7 +124,7 @@ fn order(number: usize) -> Record {
 async fn write(producer: &Producer, numbers: std::ops::Range<usize>) -> Result<()> {
     let mut tickets = Vec::with_capacity(numbers.len());
     for number in numbers {
-        tickets.push(producer.enqueue(order(number)).await?);
+        tickets.push(producer.enqueue(order(number)?).await?);
     }
     for ticket in tickets {
         ticket.await?;
@@ -136,7 +135,8 @@ async fn write(producer: &Producer, numbers: std::ops::Range<usize>) -> Result<(
 /// The id of the broker that leads most partitions.
 async fn busiest_leader(client: &Client) -> Result<u64> {
     let mut counts = HashMap::<u64, usize>::new();
-    for partition in client.describe_topic(TOPIC).await?.partitions {
+    let topic = client.admin().describe_topic(ORDERS.name()).await?;
+    for partition in topic.partitions {
         if let Some(leader) = partition.leader {
             *counts.entry(leader.0).or_default() += 1;
         }
@@ -147,24 +147,19 @@ async fn busiest_leader(client: &Client) -> Result<u64> {
 
 /// Reads everything and compares it with what was written.
 async fn read_and_check(client: &Client) -> Result<String> {
-    let mut records = client
-        .consumer(TOPIC)
-        .start(Position::Start)
-        .until(Position::End)
-        .open()
-        .await?;
+    let mut orders = client.reader(ORDERS).until(Position::End).open().await?;
     let mut last_of_customer = HashMap::<usize, usize>::new();
     let mut per_partition = [0_usize; 6];
-    while let Some(record) = records.next().await {
-        let record = record?;
-        let number: usize = record.value_str()?.parse()?;
+    while let Some(order) = orders.next().await {
+        let order = order?;
+        let number = *order;
         let (customer, before) = (number % CUSTOMERS, number.checked_sub(CUSTOMERS));
         let last = last_of_customer.insert(customer, number);
         ensure!(
             last == before,
             "customer {customer}: order {number} came after {last:?}"
         );
-        let partition = usize::try_from(record.partition)?;
+        let partition = usize::try_from(order.record().partition)?;
         *per_partition
             .get_mut(partition)
             .context("a seventh partition")? += 1;

@@ -1,10 +1,5 @@
-//! The examples are the programs beside this crate: `producer`, `consumer`, and one for each thing that
-//! the client can do besides; `quickstart` has a package of its own, so that it is built quickly. The crate itself compiles the code of the README and
-//! of the cookbook as tests, and lends the examples a cluster to play with.
-
-mod playground;
-
-pub use playground::{Playground, unused};
+//! The examples are the programs beside this crate; `quickstart` has a package of its own, so that it is built quickly. The crate itself
+//! compiles the Rust code of the manual as tests.
 
 /// The README; its Rust code is compiled by `cargo test`.
 #[doc = include_str!("../../README.md")]

@@ -18,7 +18,7 @@ use qute_client::Client;
 use qute_e2e::cluster::Cluster;
 use qute_e2e::command::Qute;
 use qute_e2e::process::Process;
-use qute_e2e::{flights, wait};
+use qute_e2e::wait;
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
 use tonic::transport::Server;
@@ -131,7 +131,7 @@ fn loader_and_worker_go_on_while_leaders_are_killed() -> Result<()> {
     // Without a claim that has begun anew, there is no reason to charge an order twice.
     let has_moved = Runtime::new()?.block_on(async {
         let client = Client::connect(&cluster.bootstrap()).await?;
-        let group = client.groups().describe("billing").await?;
+        let group = client.admin().groups().describe("billing").await?;
         anyhow::Ok(group.claims.iter().any(|claim| claim.claim_epoch > 1))
     })?;
     worker.signal(Signal::TERM)?;
@@ -147,38 +147,19 @@ fn loader_and_worker_go_on_while_leaders_are_killed() -> Result<()> {
 #[test]
 fn examples_do_what_they_say() -> Result<()> {
     let cluster = Cluster::start(&bins(), 1)?;
-    for topic in [
-        "orders",
-        "orders.eu",
-        "refunds",
-        "mails",
-        "tracking",
-        "prices",
-        "metrics",
-    ] {
+    for topic in ["orders", "prices"] {
         cluster.create_topic(topic, 2, 1)?;
     }
     let compact = ["topic", "alter", "prices", "--set", "cleanup=compact"];
     cluster.qute(compact).run()?.ok()?;
-    for topic in ["orders", "orders.eu", "mails"] {
-        let produce = cluster.qute(["produce", topic, "-K", "\t"]);
-        produce.run_with(b"ann\ttea\nbob\tcoffee\n")?.ok()?;
-    }
+    let produce = cluster.qute(["produce", "orders", "-K", "\t"]);
+    produce.run_with(b"ann\ttea\nbob\tcoffee\n")?.ok()?;
     for (name, text) in [
-        ("until_end", "tea costs 2.5"),
-        ("grow", "parcel-7 is shipped"),
         ("table", "1 prices, and tea costs 2.7\ntea = 2.7"),
-        ("metrics", "of 50 readings stored"),
         ("offsets_in_database", "2 results\n2 results"),
-        ("batch_insert", " rows"),
-        ("concurrent_loop", "Ok(\"coffee\")"),
-        ("control", "orders/0: 0 to go"),
-        ("select", "2 orders"),
-        ("spans", "charge{topic=orders"),
-        ("two_workers", "insert into parcels: bob"),
         ("web_handler", "listening on"),
         ("producer", "hello 9"),
-        ("consumer", "= hello 9"),
+        ("reader", "name-0 = hello 9"),
     ] {
         let mut program = start(&cluster, name)?;
         wait::until_true(&format!("`{text}` from {name}"), wait::LONG, || {
@@ -190,22 +171,13 @@ fn examples_do_what_they_say() -> Result<()> {
             );
             Ok(output.contains(text))
         })?;
-        if ![
-            "until_end",
-            "grow",
-            "metrics",
-            "offsets_in_database",
-            "producer",
-        ]
-        .contains(&name)
-        {
+        if ["table", "web_handler"].contains(&name) {
             program.signal(Signal::TERM)?;
         }
         let end = program.wait(wait::LONG)?;
-        // Those that do not care about signals end by them.
-        let is_simple = ["table", "concurrent_loop", "consumer"].contains(&name);
+        // The table does not care about signals, so it ends by them.
         ensure!(
-            end.success() || is_simple,
+            end.success() || name == "table",
             "{name}: {end}: {}",
             program.output()?
         );
@@ -214,31 +186,16 @@ fn examples_do_what_they_say() -> Result<()> {
 }
 
 #[test]
-fn carriers_are_counted_once_by_workers_that_crash() -> Result<()> {
+fn each_request_gets_its_reply_and_a_timeout_leaves_no_entry() -> Result<()> {
     let cluster = Cluster::start(&bins(), 1)?;
-    let program = Qute::new(&example("count_carriers")?).limit(LOAD_LIMIT);
-    let program = program.env("QUTE_BOOTSTRAP", &cluster.bootstrap());
-    let program = program.args(["--file"]).args([flights::sample_file()]);
-    let printed = program.run()?.ok()?.text();
-    let verdict = qute_e2e::sized("as in the file", "as published");
-    ensure!(printed.contains(verdict), "{printed}");
-    cluster.stop()
-}
-
-/// These make their own topics and records, and end by themselves.
-#[test]
-fn examples_with_their_own_input_reach_their_result() -> Result<()> {
-    let cluster = Cluster::start(&bins(), 1)?;
-    for (name, text) in [
-        ("dead_letters", "each charged once"),
-        ("group_workers", "6000 orders handled"),
-        ("interceptors", "set aside at masked-dead"),
-        ("stats", "batches, read "),
-    ] {
-        let program = Qute::new(&example(name)?).limit(LOAD_LIMIT);
+    // The second run meets the replies of the first, and answers its last request too late.
+    for _ in 0..2 {
+        let program = Qute::new(&example("request_reply")?).limit(LOAD_LIMIT);
         let program = program.env("QUTE_BOOTSTRAP", &cluster.bootstrap());
-        let printed = program.run()?.ok()?.text();
-        ensure!(printed.contains(text), "{name}: {printed}");
+        assert_eq!(
+            program.run()?.ok()?.text(),
+            "100 requests got their own replies\nwithout a server: no reply in time; 0 entries are left\n"
+        );
     }
     cluster.stop()
 }

@@ -100,8 +100,7 @@ pub fn sample() -> Result<Vec<&'static [u8]>> {
 }
 
 /// The packed file with the lines of [`sample`].
-#[must_use]
-pub fn sample_file() -> PathBuf {
+fn sample_file() -> PathBuf {
     path(crate::sized(SAMPLE_FILE, FILE))
 }
 

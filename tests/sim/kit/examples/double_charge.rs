@@ -9,47 +9,50 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use qute_client::{Client, ConsumedRecord, ProducerConfig, Record, RunPolicy, TopicSpec};
+use qute_client::{Client, Message, ProducerConfig, Topic, TopicSpec};
 use qute_simkit::{Cluster, Error, Failure, Simulation, Worker};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
-const ORDERS: u32 = 40;
+const ORDERS: Topic<u32> = Topic::json("orders");
+const COUNT: u32 = 40;
 
 /// A fake of the payment service. It outlasts the workers.
 #[derive(Default)]
 struct Bank {
-    charges: Mutex<BTreeMap<String, u32>>,
-    keys: Mutex<BTreeSet<String>>,
+    charges: Mutex<BTreeMap<u32, u32>>,
+    keys: Mutex<BTreeSet<u32>>,
 }
 
 impl Bank {
-    async fn charge(&self, order: &str, idempotency_key: Option<&str>) {
+    async fn charge(&self, order: u32, idempotency_key: Option<u32>) {
         // Faults strike only while time passes, so both the request and the answer take some.
         sleep(Duration::from_millis(200)).await;
         let (mut charges, mut keys) = (self.charges.lock().await, self.keys.lock().await);
-        if idempotency_key.is_none_or(|key| keys.insert(key.to_owned())) {
-            *charges.entry(order.to_owned()).or_default() += 1;
+        if idempotency_key.is_none_or(|key| keys.insert(key)) {
+            *charges.entry(order).or_default() += 1;
         }
         drop((charges, keys));
         sleep(Duration::from_millis(800)).await;
     }
 }
 
-async fn handle(bank: Arc<Bank>, job: ConsumedRecord, is_idempotent: bool) -> Result<(), Error> {
-    let order = job.value_str()?;
+async fn handle(
+    order: Message<u32>,
+    (bank, is_idempotent): (Arc<Bank>, bool),
+) -> Result<(), Error> {
     // Without the key, a worker that dies before its acknowledgement has the next one charge again.
-    bank.charge(order, is_idempotent.then_some(order)).await;
+    bank.charge(*order, is_idempotent.then_some(*order)).await;
     Ok(())
 }
 
 async fn work(worker: Worker, bank: Arc<Bank>, is_idempotent: bool) -> Result<(), Error> {
     let client = Client::connect(worker.bootstrap()).await?;
-    let orders = client.consumer("orders").queue("billing").open().await?;
-    let policy = RunPolicy::default().concurrency(2);
-    let handler = move |job| handle(Arc::clone(&bank), job, is_idempotent);
-    orders
-        .run(policy, handler, worker.shutdown_signal())
+    client
+        .queue(ORDERS, "billing")
+        .state((bank, is_idempotent))
+        .concurrency(2)
+        .run(handle, worker.shutdown_signal())
         .await?;
     Ok(())
 }
@@ -57,13 +60,12 @@ async fn work(worker: Worker, bank: Arc<Bank>, is_idempotent: bool) -> Result<()
 async fn each_order_is_charged_once(cluster: Cluster, is_idempotent: bool) -> Result<(), Error> {
     cluster
         .client()
-        .create_topic(TopicSpec::new("orders").partitions(1))
+        .admin()
+        .create_topic(TopicSpec::new(ORDERS).partitions(1))
         .await?;
     let producer = cluster.client().producer(ProducerConfig::default())?;
-    for order in 0..ORDERS {
-        producer
-            .send(Record::to("orders").value(order.to_string()))
-            .await?;
+    for order in 0..COUNT {
+        producer.send(ORDERS.record(&order)?).await?;
     }
 
     let bank = Arc::new(Bank::default());
@@ -75,8 +77,8 @@ async fn each_order_is_charged_once(cluster: Cluster, is_idempotent: bool) -> Re
     cluster.caught_up("billing").await;
 
     let charges = bank.charges.lock().await;
-    for order in 0..ORDERS {
-        let times = charges.get(&order.to_string()).copied().unwrap_or(0);
+    for order in 0..COUNT {
+        let times = charges.get(&order).copied().unwrap_or(0);
         if times != 1 {
             return Err(format!("order {order} was charged {times} times").into());
         }
