@@ -207,7 +207,7 @@ impl Error {
         &self.0.endpoints
     }
 
-    /// The received record that an interceptor refused, to inspect or to send to a dead-letter topic.
+    /// The received record that an interceptor refused or whose value does not decode, to inspect or to send to a dead-letter topic.
     #[must_use]
     pub fn record(&self) -> Option<&ConsumedRecord> {
         self.0.record.as_deref()

@@ -39,6 +39,26 @@ pub enum Received {
 ///
 /// Hooks must not block: they run inside the futures and streams that the program awaits, and
 /// [`Interceptor::after_send`] inside the producer's task of the partition.
+///
+/// ```
+/// use qute_client::{ConsumedRecord, HandlerError, Interceptor, ProducerConfig, Received, Record};
+///
+/// /// Takes no record without a key.
+/// struct Keyed;
+///
+/// impl Interceptor for Keyed {
+///     fn before_send(&self, record: &mut Record) -> Result<(), HandlerError> {
+///         record.key.is_some().then_some(()).ok_or_else(|| "a record without a key".into())
+///     }
+///
+///     fn after_receive(&self, record: &mut ConsumedRecord) -> Result<Received, HandlerError> {
+///         let keyed = record.key.is_some();
+///         Ok(if keyed { Received::Deliver } else { Received::Skip })
+///     }
+/// }
+///
+/// let config = ProducerConfig::default().interceptor(Keyed);
+/// ```
 pub trait Interceptor: Send + Sync + 'static {
     /// Called before a record is partitioned and accepted; may change all of it.
     ///

@@ -1,294 +1,133 @@
-//! The Qute client: producer, consumer and administration.
+//! The client of Qute, a message queue with replayable logs and job queues. It runs on tokio.
 //!
-//! The client caches metadata, hashes keys to partitions, sends directly to each partition's leader, batches and retries. A
-//! leader failover shows only as latency: no acknowledged record is lost, retries are idempotent, and the records of a key
-//! keep their order.
+//! Declare a [`Topic`] with the type of its values, write to it with a [`Producer`], and handle its messages with an `async fn`:
 //!
 //! ```no_run
-//! use qute_client::{Client, Position, ProducerConfig, Record, TopicSpec};
+//! use qute_client::{Client, HandlerError, Message, ProducerConfig, Topic, TopicTemplate, shutdown_signal};
 //!
-//! # async fn example() -> qute_client::Result<()> {
-//! let client = Client::connect("127.0.0.1:7700").await?;
-//! client.create_topic(TopicSpec::new("flights").partitions(6)).await?;
-//!
-//! let producer = client.producer(ProducerConfig::default())?;
-//! let written = producer.send(Record::to("flights").key("UA").value("SFO")).await?;
-//! println!("at {}/{:?}", written.partition, written.offset);
-//! producer.close(std::time::Duration::from_secs(10)).await?;
-//!
-//! let mut records = client.consumer("flights").start(Position::Start).until(Position::End).open().await?;
-//! while let Some(record) = records.next().await {
-//!     let record = record?;
-//!     println!("{:?} = {:?}", record.key, record.value);
-//! }
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! Recipes for at-least-once, exactly-once, low latency and more are in `docs/CLIENT.md`.
-//!
-//! # Module map
-//!
-//! | module | holds |
-//! | --- | --- |
-//! | `client` | [`Client`]: the entry point |
-//! | `config` | [`ClientConfig`], [`Bootstrap`]: settings of a client and their defaults |
-//! | `error` | [`Error`]: kind, code, location, causes; [`SendError`] and [`Undelivered`] of a producer |
-//! | `record` | [`Record`], [`Written`], [`ConsumedRecord`], and their names and payloads |
-//! | `retry` | [`Failure`], [`CodecError`]: handler errors that control retries |
-//! | `env` | the client's only access to the clock, randomness, sockets and task spawning |
-//! | `net` | connections, circuit breakers, routes, deadlines |
-//! | `routing` | the metadata cache, which never goes back, and request routing |
-//! | `admin` | topics, brokers, offsets |
-//! | `producer` | [`Producer`]: partitions, batches, sequences, retries |
-//! | `partitions` | a consumer's state for each partition |
-//! | `fetch` | the task that fetches, and its streams to the brokers |
-//! | `member` | a member of a consumer group: its session, its claims, the assignment |
-//! | `consumer` | [`Consumer`]: topics, interceptors, deliveries, control |
-//! | [`group`] | [`group::GroupAdmin`]: consumer group administration |
-//! | [`table`] | [`Table`]: the latest record of each key, and compaction |
-//! | `interceptor` | [`Interceptor`]: a program's hooks before send and after receive |
-//! | `dead_letter` | [`DeadLetter`]: records for a dead-letter topic |
-//! | `trace_context` | [`TraceContext`]: W3C trace context in headers |
-//! | [`trace`] | names of the `tracing` spans and events |
-//! | `stats` | [`ClientStats`]: counters and latencies |
-//! | `testing` | a cluster in memory, with the feature of that name |
-//!
-//! # Connecting
-//!
-//! Pass several bootstrap addresses, of which one must answer, or use [`ClientConfig::from_env`]. Requests have a deadline,
-//! and an error names the cause for each address.
-//!
-//! ```no_run
-//! # use qute_client::{Client, ClientConfig};
-//! # async fn example() -> qute_client::Result<()> {
-//! let config = ClientConfig::new("qute://broker-1,broker-2:7701")?.client_name("billing");
-//! let client = match Client::connect_with(config).await {
-//!     Ok(client) => client,
-//!     Err(error) => {
-//!         for failure in error.endpoints() {
-//!             eprintln!("{}: {}", failure.endpoint, failure.cause);
-//!         }
-//!         return Err(error);
-//!     }
-//! };
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! # Metadata and routing
-//!
-//! Both are automatic. Brokers push metadata; the client also refreshes it when it is old and after failures (one refresh at
-//! a time), and never goes back to an older version. It follows a leader hint only with a newer epoch, and otherwise backs
-//! off. Requests that need a leader go straight to it, others to the less busy of two brokers. A circuit breaker suspends
-//! calls to a broker that keeps failing. To see the leaders:
-//!
-//! ```no_run
-//! # async fn example(client: qute_client::Client) -> qute_client::Result<()> {
-//! for partition in client.describe_topic("flights").await?.partitions {
-//!     println!("{}: {:?} in epoch {}", partition.partition, partition.leader, partition.leader_epoch);
-//! }
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! # Partitions
-//!
-//! A record goes to the partition that it names, else to that of its key ([`TopicDescription::partition_of`]), else to the
-//! least loaded one. You can also set a partitioner:
-//!
-//! ```no_run
-//! use qute_client::{Client, KeyRanges, ProducerConfig, Record};
-//!
-//! /// Keys read `tenant/rest`: a tenant's records stay together.
-//! fn by_tenant(record: &Record, keys: &KeyRanges) -> Option<u32> {
-//!     let tenant = record.key.as_deref()?.split(|byte| *byte == b'/').next()?;
-//!     Some(keys.partition_of(tenant))
+//! #[derive(serde::Serialize, serde::Deserialize)]
+//! struct Order {
+//!     item: String,
 //! }
 //!
-//! # fn example(client: Client) -> qute_client::Result<()> {
-//! let producer = client.producer(ProducerConfig::default().partitioner(by_tenant))?;
-//! # Ok(())
-//! # }
-//! ```
+//! const ORDERS: Topic<Order> = Topic::json("orders");
 //!
-//! # Producing
-//!
-//! [`Producer::send`] waits for the acknowledgement, [`Producer::enqueue`] for buffer space only, and
-//! [`Producer::try_enqueue`] for nothing. A record that fails comes back in a [`SendError`], which says whether it may be
-//! stored. [`Producer::flush`] and [`Producer::close`] report what no ticket has reported.
-//!
-//! ```no_run
-//! use std::time::Duration;
-//! use qute_client::{Compression, ProducerConfig, Record, SendError, TopicTemplate};
-//!
-//! # async fn example(client: qute_client::Client) -> qute_client::Result<()> {
-//! let config = ProducerConfig::default()
-//!     .linger(Duration::from_millis(5))
-//!     .compression(Compression::Lz4)
-//!     .create_topics(TopicTemplate::default().partitions(6));
-//! let producer = client.producer(config)?;
-//! let first = producer.enqueue(Record::to("flights").key("UA").value("SFO")).await?;
-//! producer.enqueue(Record::to("flights").key("UA").value("IAH")).await?;
-//! match first.await {
-//!     Ok(written) => println!("at {}/{:?}", written.partition, written.offset),
-//!     Err(SendError::NotWritten { record, .. }) => drop(producer.send(*record).await?),
-//!     Err(error @ SendError::MaybeWritten { .. }) => return Err(error.into()),
-//! }
-//! producer.close(Duration::from_secs(10)).await?;
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! # Consuming
-//!
-//! Read one or many [`Topics`] by record ([`Consumer::next`]), in batches ([`Consumer::next_batch`]) or with partition
-//! events ([`Consumer::next_event`]), from a [`Position`] and optionally up to another. [`ConsumerControl`] seeks, pauses
-//! and commits.
-//!
-//! ```no_run
-//! use std::time::Duration;
-//! use qute_client::{Position, Topics};
-//!
-//! # async fn example(client: qute_client::Client) -> qute_client::Result<()> {
-//! let mut consumer = client
-//!     .consumer(Topics::partitions([("flights", 0), ("flights", 1)]))
-//!     .start_at(("flights", 0), Position::Offset(1200))
-//!     .until(Position::End)
-//!     .open()
-//!     .await?;
-//! let control = consumer.control();
-//! control.pause(("flights", 1));
-//! while let Some(batch) = consumer.next_batch(500, Duration::from_millis(50)).await {
-//!     println!("{} records; now at {:?}", batch?.len(), control.partitions());
-//!     control.resume(("flights", 1));
-//! }
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! # Groups
-//!
-//! A consumer with [`ConsumerBuilder::group`] shares the partitions of its topics with the other members, and commits what
-//! is acknowledged. [`Consumer::run`] calls a handler for each record: in order per key, concurrently across keys, with
-//! retries and dead letters. For lag, offset resets and commits without membership, see [`Client::groups`].
-//!
-//! ```no_run
-//! use qute_client::{ConsumedRecord, HandlerError, RunPolicy, shutdown_signal};
-//!
-//! async fn charge(order: ConsumedRecord) -> Result<(), HandlerError> {
-//!     println!("{}", order.value_str()?);
+//! async fn ship(order: Message<Order>) -> Result<(), HandlerError> {
+//!     println!("{} gets {}", order.key_str()?, order.item);
 //!     Ok(())
 //! }
 //!
-//! # async fn example(client: qute_client::Client) -> qute_client::Result<()> {
-//! let orders = client.consumer("orders").group("billing").open().await?;
-//! let policy = RunPolicy::default().dead_letters("orders-failed");
-//! orders.run(policy, charge, shutdown_signal()).await?;
-//! # Ok(())
-//! # }
-//! ```
+//! #[tokio::main]
+//! async fn main() -> qute_client::Result<()> {
+//!     // `qute dev` starts a cluster at this address.
+//!     let client = Client::connect("127.0.0.1:7700").await?;
 //!
-//! # Administration
+//!     let producer = client.producer(ProducerConfig::default().create_topics(TopicTemplate::default()))?;
+//!     producer.send(ORDERS.record(&Order { item: "tea".into() })?.key("ann")).await?;
 //!
-//! ```no_run
-//! use qute_client::{OffsetSpec, TopicChanges, TopicSpec};
-//!
-//! # async fn example(client: qute_client::Client) -> qute_client::Result<()> {
-//! let spec = TopicSpec::new("flights").partitions(6).config("retention_ms", "86400000");
-//! client.create_topic(spec).await?;
-//! client.add_partitions("flights", 12).await?;
-//! client.alter_topic("flights", TopicChanges::new().unset("retention_ms")).await?;
-//! for broker in client.brokers().await? {
-//!     println!("{} at {}: {}", broker.name, broker.address, broker.state);
+//!     // It retries orders that fail, commits those that are done, and stops at SIGTERM or ctrl-c.
+//!     client.group(ORDERS, "shipping").run(ship, shutdown_signal()).await?;
+//!     Ok(())
 //! }
-//! let ends = client.list_offsets("flights", &[(0, OffsetSpec::End)]).await?;
-//! println!("{ends:?}");
-//! client.delete_topic("flights").await?;
-//! # Ok(())
-//! # }
 //! ```
 //!
-//! # Values
+//! The client finds each partition's leader, batches and retries. A new leader shows only as latency: no acknowledged record is
+//! lost, retries store nothing twice, and the records of a key keep their order. Problems, such as a handler that fails, are logged
+//! through `tracing`, so install a subscriber.
 //!
-//! Keys and values are text or bytes, or JSON (feature `json`, on by default): [`Record::json`],
-//! [`ConsumedRecord::json`], [`ConsumedRecord::value_str`].
+//! # Where to look
 //!
-//! # Hooks
+//! | to | use |
+//! | --- | --- |
+//! | connect | [`Client::connect`], [`Client::from_env`], or [`ClientConfig`] for TLS and timeouts. Make one client, and clone it. |
+//! | write | [`Producer::send`], or [`Producer::enqueue`] for many records. A [`SendError`] says whether its record may be stored. |
+//! | handle events in the order of each key | [`Client::group`] |
+//! | run jobs, also delayed and periodic ones | [`Client::queue`] |
+//! | compute one topic from another, exactly once | [`Group::transform`] |
+//! | read or replay a topic without a group | [`Client::reader`] |
+//! | look up the latest value of a key | [`Client::table`] |
+//! | use another format than JSON, text or bytes | [`Codec`] |
+//! | manage topics, groups, users and brokers | [`Client::admin`] |
+//! | see or change every record | [`Interceptor`] |
+//! | monitor | [`Client::stats`], [`trace`] |
+//! | acknowledge records in a loop of your own | the lower-level [`Consumer`] |
+//! | test | `testing::Cluster` in memory, or real brokers with the crate `qute-testkit` |
 //!
-//! An [`Interceptor`] sees every record before it is sent, its result, and every record that is read. [`TraceContextLayer`]
-//! is one. [`DeadLetter`] builds records for a dead-letter topic.
+//! The manual is in the folder `docs` of Qute's repository, where `docs/CLIENT.md` is the guide to this crate.
+//!
+//! # Handlers
+//!
+//! A [`Handler`] can take the program's state as its second argument. A [`Group`] and a [`Queue`] take the same handlers, and any
+//! tower [layer](Queue::layer). Work that computes or blocks belongs in [`run_blocking`](Queue::run_blocking).
 //!
 //! ```no_run
-//! use qute_client::{ConsumedRecord, HandlerError, Interceptor, ProducerConfig, Received, Record};
-//! use qute_client::TraceContextLayer;
+//! use std::sync::Arc;
+//! use qute_client::{Client, Failure, HandlerError, Message, Topic, shutdown_signal};
+//! # struct Mailer;
+//! # impl Mailer { async fn welcome(&self, _: &str) -> std::io::Result<()> { Ok(()) } }
 //!
-//! /// Takes no record without a key.
-//! struct Keyed;
+//! const SIGNUPS: Topic<String> = Topic::text("signups");
 //!
-//! impl Interceptor for Keyed {
-//!     fn before_send(&self, record: &mut Record) -> Result<(), HandlerError> {
-//!         record.key.is_some().then_some(()).ok_or_else(|| "a record without a key".into())
+//! async fn welcome(address: Message<String>, mailer: Arc<Mailer>) -> Result<(), HandlerError> {
+//!     if !address.contains('@') {
+//!         return Err(Failure::never_retry("this is no address").into());
 //!     }
-//!
-//!     fn after_receive(&self, record: &mut ConsumedRecord) -> Result<Received, HandlerError> {
-//!         let keyed = record.key.is_some();
-//!         Ok(if keyed { Received::Deliver } else { Received::Skip })
-//!     }
+//!     Ok(mailer.welcome(&address).await?) // Any other error is retried with back-off.
 //! }
 //!
-//! # fn example(client: qute_client::Client) -> qute_client::Result<()> {
-//! let config = ProducerConfig::default().interceptor(Keyed).interceptor(TraceContextLayer::new());
-//! let producer = client.producer(config)?;
+//! # async fn example(client: Client, mailer: Arc<Mailer>) -> qute_client::Result<()> {
+//! client
+//!     .queue(SIGNUPS, "welcome")
+//!     .state(mailer)
+//!     .attempts_max(5)
+//!     .dead_letters("signups-failed")
+//!     .run(welcome, shutdown_signal())
+//!     .await?;
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! # Spans and statistics
+//! Delivery is at least once, so a handler can get a message again. The crate `qute-postgres` makes a handler's effect in PostgreSQL
+//! happen exactly once, and has an outbox (`docs/POSTGRES.md`).
 //!
-//! `tracing` spans and events under stable names: [`trace`]. Counters for the program, and with the
-//! feature `metrics` for the `metrics` facade (`docs/METRICS.md`):
-//!
-//! ```no_run
-//! # fn example(client: qute_client::Client) {
-//! let stats = client.stats();
-//! println!("{} stored, acknowledged within {:?}", stats.records_acked, stats.ack_latency.p99);
-//! # }
-//! ```
-//!
-//! # Testing
-//!
-//! With the feature `testing`, `testing::Cluster` keeps a cluster in memory, for unit tests with a stopped
-//! clock.
-//!
-//! The crate `qute-testkit` runs a real cluster inside a test, with fault injection (full example in `docs/CLIENT.md`):
-//!
-//! ```text
-//! let cluster = qute_testkit::Cluster::start(3).await?;
-//! cluster.proxy(0)?.inject(Fault::drop_reply(Call::Produce).times(1));
-//! let producer = cluster.client().await?.producer(ProducerConfig::default())?;
-//! ```
-//!
-//! # Features and Rust
+//! # Features and platforms
 //!
 //! | feature | enables |
 //! | --- | --- |
+//! | `json` | values as JSON, by `serde` and `serde_json`; on by default |
 //! | `cron` | `Schedule::cron`: [periodic jobs](Periodic) by cron expression, with `croner` and `jiff` |
-//! | `json` | values as JSON, by `serde` and `serde_json` |
 //! | `metrics` | [`ClientStats`] in the `metrics` facade (0.24) |
 //! | `opentelemetry` | `otel`: OpenTelemetry spans for sends and handlers |
 //! | `otlp` | the same, and `otel::export_otlp`, which sets up an exporter |
 //! | `tls` | encrypted connections (`qutes://`); needs a C compiler |
 //! | `zstd` | zstd compression and decompression; needs a C compiler |
-//! | `testing` | `testing::Cluster`, an in-memory cluster for unit tests |
+//! | `testing` | `testing::Cluster`, a cluster in memory for unit tests |
 //!
-//! `json` is on by default. Rust 1.95 or later (`rust-version`).
+//! The crate needs Rust 1.95 or later. It is tested on Linux. It compiles for macOS and Windows, but has never been run there.
 //!
-//! # Types
-//!
-//! Handles are `Send + Sync`, and cheap to clone unless they are streams or sinks. Foreign types in
-//! public signatures are `bytes::Bytes`, the traits of `futures` and `serde`, and OpenTelemetry's `Context` and
-//! `SdkTracerProvider` in the module `otel`; errors have none.
+//! Handles are `Send + Sync`, and cheap to clone unless they are streams or sinks. Foreign types in public signatures are
+//! `bytes::Bytes`, the traits of `futures`, `serde` and `tower`, and OpenTelemetry's `Context` and `SdkTracerProvider` in the module
+//! `otel`; errors have none.
+
+// | module | holds |
+// | --- | --- |
+// | `client`, `config` | the entry point, its settings and their defaults |
+// | `error`, `retry` | errors with their kinds and codes; handler errors that control retries |
+// | `record` | records, their names and their payloads |
+// | `env` | the client's only access to the clock, randomness, sockets and task spawning |
+// | `net` | connections, circuit breakers, routes, deadlines |
+// | `routing` | the metadata cache, which never goes back, and request routing |
+// | `admin`, `group` | the administration of topics, brokers, offsets and groups |
+// | `producer` | partitions, batches, sequences, retries |
+// | `partitions` | a consumer's state for each partition |
+// | `fetch` | the task that fetches, and its streams to the brokers |
+// | `member` | a member of a consumer group: its session, its claims, the assignment |
+// | `consumer` | topics, deliveries, control, and the run of handlers |
+// | `typed` | typed topics, readers, groups and queues, on top of `consumer` |
+// | `table` | the latest record of each key, and compaction |
+// | `interceptor`, `dead_letter`, `trace_context` | hooks around records; dead letters; W3C trace context in headers |
+// | `trace`, `stats` | names of spans and events; counters and latencies |
+// | `testing` | a cluster in memory |
 
 #![warn(missing_docs)]
 #![cfg_attr(

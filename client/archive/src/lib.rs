@@ -2,12 +2,12 @@
 //!
 //! ```no_run
 //! use qute_archive::{Archive, Archiver};
-//! use qute_client::{Client, Position};
+//! use qute_client::{Client, Topic};
 //!
 //! # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
 //! let archive = Archive::open("/var/backups/qute")?;
 //! Archiver::new(&client, archive.clone(), ["orders"]).run_to_end().await?;
-//! let orders = client.consumer("orders").archive(archive).start(Position::Start).open().await?;
+//! let orders = client.reader(Topic::text("orders")).archive(archive).open().await?;
 //! # Ok(())
 //! # }
 //! ```

@@ -89,6 +89,8 @@ pub struct ConsumerBuilder {
 
 impl Client {
     /// Prepares a consumer of `"orders"`, `["orders", "refunds"]`, `("orders", 3)`, or any other [`Topics`].
+    ///
+    /// This is the lower-level API. Most programs use [`Self::reader`], [`Self::group`] or [`Self::queue`].
     #[doc(alias = "subscribe", alias = "listen")]
     pub fn consumer(&self, topics: impl Into<Topics>) -> ConsumerBuilder {
         ConsumerBuilder::new(Arc::clone(&self.shared), topics.into())

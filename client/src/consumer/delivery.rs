@@ -312,7 +312,9 @@ impl Batch {
 
     /// Returns the next offset of each partition, for programs that store it together with their results.
     ///
-    /// Store batches in the order in which they came, or these offsets can pass records that are not stored.
+    /// That is right only if each partition's records finish in order. So store batches in the order in which they came, or these
+    /// offsets can pass records that are not stored. For PostgreSQL, `run_in_transaction` of the crate `qute-postgres` needs no
+    /// order: see "Handlers in a transaction" in docs/POSTGRES.md.
     #[must_use]
     pub fn next_offsets(&self) -> BTreeMap<TopicPartition, u64> {
         let mut next = BTreeMap::new();

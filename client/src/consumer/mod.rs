@@ -61,7 +61,10 @@ use shutdown::Shutdown;
 use stream::RecordStream;
 pub use topics::Topics;
 
-/// Reads records. It follows leaders, and neither skips nor repeats a record.
+/// Reads undecoded records. It follows leaders, and neither skips nor repeats a record.
+///
+/// [`Reader`](crate::Reader), [`Group`](crate::Group) and [`Queue`](crate::Queue) are built on it, and suit most programs. Use it
+/// directly to acknowledge records in a loop of your own, or to see the [events](Event) of partitions.
 ///
 /// If a partition cannot be read at present, the others continue; that is logged as a warning, and
 /// [`Self::next_event`] reports it. Dropping the consumer never blocks; in a group, it then commits what is acknowledged and
@@ -71,14 +74,25 @@ pub use topics::Topics;
 /// compressed: copy what is kept for long.
 ///
 /// ```no_run
-/// use qute_client::{Client, Position};
+/// use std::time::Duration;
+/// use qute_client::{Client, shutdown_signal};
 ///
 /// # async fn example(client: Client) -> qute_client::Result<()> {
-/// let mut flights = client.consumer("flights").start(Position::Tail(1000)).open().await?;
-/// while let Some(flight) = flights.next().await {
-///     let flight = flight?;
-///     println!("{}/{}: {:?}", flight.partition, flight.offset, flight.value);
+/// let mut orders = client.consumer(["orders", "refunds"]).group("billing").open().await?;
+/// let mut stop = std::pin::pin!(shutdown_signal());
+/// loop {
+///     tokio::select! {
+///         order = orders.next() => {
+///             let Some(order) = order else { break };
+///             let order = order?;
+///             println!("{:?}", order.value_str());
+///             order.ack();
+///         }
+///         () = &mut stop => break,
+///     }
 /// }
+/// // This commits what is acknowledged, and leaves the group.
+/// orders.close(Duration::from_secs(10)).await?;
 /// # Ok(())
 /// # }
 /// ```

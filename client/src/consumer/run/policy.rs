@@ -42,7 +42,9 @@ pub struct RunPolicy {
 pub enum OrderBy {
     /// Those with the same key. A record without a key waits for no other.
     Key,
-    /// Those of the same partition. A handler needs this if it stores offsets and skips the records below them.
+    /// Those of the same partition. A handler needs this if it stores offsets and skips the records below them,
+    /// which is right only if a partition's records finish in order. `run_in_transaction` works with any order: see
+    /// "Handlers in a transaction" in docs/POSTGRES.md.
     Partition,
     /// No order.
     None,
