@@ -57,6 +57,8 @@ impl ConsumerControl {
 
     /// Stops delivering records of these topics or partitions, at once. They keep their position and a part of the
     /// buffer, and the others continue. A stream with an end waits for them, and so do the partitions in [`Self::waiting`].
+    ///
+    /// A member of a group pauses only the partitions that it has now, and only until it loses them.
     pub fn pause(&self, topics: impl Into<Topics>) {
         self.set_paused(&topics.into(), true);
     }

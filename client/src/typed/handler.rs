@@ -44,7 +44,7 @@ mod shape {
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not an async handler of `{I}` with the state `{S}`",
     label = "expected `async fn({I}) -> Result<{R}, E>`, or the same with a second argument `{S}`",
-    note = "a second argument needs `.state(value)` with exactly that type, and is no reference",
+    note = "a second argument needs `.state(value)` with exactly that type; to share a value, use `Arc<T>`, not `&T`",
     note = "for a function that is not `async`, call `run_blocking`",
     note = "a handler of `Vec<Message<_>>` needs `.batches(..)`, and one that returns records needs `transform`",
     note = "`E` must convert into `HandlerError`, as `anyhow::Error` and any `std::error::Error + Send + Sync` do",
@@ -125,7 +125,7 @@ where
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a blocking handler of `{I}` with the state `{S}`",
     label = "expected `fn({I}) -> Result<(), E>`, or the same with a second argument `{S}`",
-    note = "a second argument needs `.state(value)` with exactly that type, and is no reference",
+    note = "a second argument needs `.state(value)` with exactly that type; to share a value, use `Arc<T>`, not `&T`",
     note = "for an `async` function, call `run`",
     note = "a handler of `Vec<Message<_>>` needs `.batches(..)`",
     note = "`E` must convert into `HandlerError`, as `anyhow::Error` and any `std::error::Error + Send + Sync` do",

@@ -5,12 +5,11 @@
 //! - A layer that has failed ends the run with its cause.
 
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, TryFutureExt as _};
-use parking_lot::Mutex;
 use qute_env::seldom;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -21,10 +20,12 @@ use crate::client::Client;
 use crate::consumer::{ConsumerBuilder, ConsumerControl, RunPolicy, RunReport};
 use crate::error::{Code, Error, Result};
 use crate::record::ConsumedRecord;
-use crate::retry::{CodecError, Failure, HandlerError, with_causes};
+use crate::retry::{CodecError, Failure, HandlerError};
 
 /// A message waits for the layers for this part of `attempt_timeout`, which leaves the rest to its handler.
 const PATIENCE_PART: u32 = 10;
+/// A waiting message holds up a rebalance, and other workers of a queue could handle it.
+const PATIENCE_MAX: Duration = Duration::from_secs(2);
 
 type Call = Box<dyn Fn(Vec<ConsumedRecord>) -> Called + Send + Sync>;
 
@@ -52,7 +53,7 @@ struct Readiness {
     patience: Duration,
     /// It is cancelled by the program's `stop`, by a close of the client, and when a layer has failed.
     stopping: CancellationToken,
-    failure: Mutex<Option<HandlerError>>,
+    failure: OnceLock<String>,
 }
 
 impl Plan {
@@ -77,9 +78,9 @@ impl Plan {
     ) -> Result<RunReport> {
         let (_, attempt_timeout, _) = self.policy.limits();
         let readiness = Arc::new(Readiness {
-            patience: attempt_timeout / PATIENCE_PART,
+            patience: PATIENCE_MAX.min(attempt_timeout / PATIENCE_PART),
             stopping: self.client.shared.draining.child_token(),
-            failure: Mutex::default(),
+            failure: OnceLock::new(),
         });
         let call = Arc::clone(&readiness).call_of(decode, stack);
         let mut run = self.open_and_run(mode, call, Arc::clone(&readiness));
@@ -130,11 +131,11 @@ impl Plan {
                 }
             };
             let ended = run.await;
-            let Some(cause) = readiness.failure.lock().take() else {
+            let Some(cause) = readiness.failure.get() else {
                 return ended;
             };
-            let message = format!("a layer has failed: {}", with_causes(&*cause));
-            Err(Error::new(Code::HandlerFailed, message).with_boxed_source(cause))
+            let message = format!("a layer has failed: {cause}");
+            Err(Error::new(Code::HandlerFailed, message))
         })
     }
 }
@@ -152,7 +153,7 @@ impl Readiness {
         })
     }
 
-    async fn call<I>(
+    async fn call<I: 'static>(
         self: Arc<Self>,
         mut stack: Next<I>,
         input: I,
@@ -163,11 +164,17 @@ impl Readiness {
             () = self.stopping.cancelled() => return Err(Failure::release("the run stops").into()),
             () = async { sleep(self.patience).await } => return Err(Failure::release("a layer is not ready").into()),
         };
-        if let Err(cause) = readiness {
-            self.failure.lock().get_or_insert(cause);
-            self.stopping.cancel();
-            return Err(Failure::release("a layer has failed").into());
+        let called = match readiness {
+            Ok(()) => stack.call(input).await,
+            Err(cause) => Err(cause),
+        };
+        match called {
+            Err(_) if let Some(cause) = stack.failure() => {
+                self.failure.get_or_init(|| cause.to_owned());
+                self.stopping.cancel();
+                Err(Failure::release("a layer has failed").into())
+            }
+            called => called,
         }
-        stack.call(input).await
     }
 }

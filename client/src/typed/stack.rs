@@ -3,10 +3,10 @@
 //! Invariants:
 //! - Each layer makes one service, which all calls share, so its limits hold for the whole run.
 //! - One caller at a time waits for a service to be ready, and that caller makes the next call.
-//! - A service whose `poll_ready` has failed is never used again.
+//! - Once the `poll_ready` of a service has failed, no service of the stack becomes ready again.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
 use futures::FutureExt as _;
@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::PollSemaphore;
 use tower::util::BoxService;
-use tower::{Service, ServiceExt as _};
+use tower::{Layer, Service, ServiceExt as _};
 
 use crate::record::Record;
 use crate::retry::{HandlerError, with_causes};
@@ -38,15 +38,14 @@ pub struct Next<I>(Inner<I>);
 enum Inner<I> {
     Function(Arc<Function<I>>),
     Service {
-        service: Arc<Mutex<Usable<I>>>,
+        service: Arc<Mutex<BoxService<I, Handled, HandlerError>>>,
+        /// Why a `poll_ready` has failed. The whole stack shares it, because a buffer hides such an error among those of calls.
+        failure: Arc<OnceLock<String>>,
         turns: PollSemaphore,
         /// It is held from `poll_ready` to `call`.
         turn: Option<OwnedSemaphorePermit>,
     },
 }
-
-/// A service, or why it has failed.
-type Usable<I> = Result<BoxService<I, Handled, HandlerError>, String>;
 
 impl<I: 'static> Next<I> {
     /// The function can be called under the lock of a layer, so it leaves all work to its future.
@@ -65,12 +64,44 @@ impl<I: 'static> Next<I> {
         S::Error: Into<HandlerError>,
         S::Future: Send + 'static,
     {
+        Self::sharing(service, Arc::default())
+    }
+
+    /// Puts a layer around this service.
+    pub(super) fn inside<L>(self, layer: &L) -> Self
+    where
+        L: Layer<Self, Service: Send + 'static>,
+        L::Service:
+            Service<I, Response = Handled, Error: Into<HandlerError>, Future: Send + 'static>,
+    {
+        let failure = match &self.0 {
+            Inner::Function(_) => Arc::default(),
+            Inner::Service { failure, .. } => Arc::clone(failure),
+        };
+        Self::sharing(layer.layer(self), failure)
+    }
+
+    fn sharing<S>(service: S, failure: Arc<OnceLock<String>>) -> Self
+    where
+        S: Service<I, Response = Handled> + Send + 'static,
+        S::Error: Into<HandlerError>,
+        S::Future: Send + 'static,
+    {
         let service = BoxService::new(service.map_err(Into::into));
         Self(Inner::Service {
-            service: Arc::new(Mutex::new(Ok(service))),
+            service: Arc::new(Mutex::new(service)),
+            failure,
             turns: PollSemaphore::new(Arc::new(Semaphore::new(1))),
             turn: None,
         })
+    }
+
+    /// Returns why a service of the stack has failed, if one has.
+    pub(super) fn failure(&self) -> Option<&str> {
+        match &self.0 {
+            Inner::Function(_) => None,
+            Inner::Service { failure, .. } => failure.get().map(String::as_str),
+        }
     }
 
     /// Returns the handler if it is a function without layers, which is always ready.
@@ -90,6 +121,7 @@ impl<I> Service<I> for Next<I> {
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), HandlerError>> {
         let Inner::Service {
             service,
+            failure,
             turns,
             turn,
         } = &mut self.0
@@ -99,26 +131,26 @@ impl<I> Service<I> for Next<I> {
         if turn.is_none() {
             *turn = ready!(turns.poll_acquire(cx));
         }
-        let mut usable = service.lock();
-        let readiness = match &mut *usable {
-            Ok(service) => ready!(service.poll_ready(cx)),
-            Err(cause) => Err(cause.as_str().into()),
+        let readiness = match failure.get() {
+            None => ready!(service.lock().poll_ready(cx)),
+            Some(cause) => Err(cause.as_str().into()),
         };
         if let Err(error) = &readiness {
-            *usable = Err(with_causes(&**error));
+            failure.get_or_init(|| with_causes(&**error));
             *turn = None;
         }
         Poll::Ready(readiness)
     }
 
     fn call(&mut self, input: I) -> Self::Future {
-        let failed = |cause: &str| std::future::ready(Err(cause.into())).boxed();
         match &mut self.0 {
             Inner::Function(function) => function(input),
-            Inner::Service { service, turn, .. } => match (turn.take(), &mut *service.lock()) {
-                (_, Err(cause)) => failed(cause),
-                (None, _) => failed("a layer has called its inner service before `poll_ready`"),
-                (Some(_turn), Ok(service)) => service.call(input),
+            Inner::Service { service, turn, .. } => match turn.take() {
+                Some(_turn) => service.lock().call(input),
+                None => {
+                    let cause = "a layer has called its inner service before `poll_ready`";
+                    std::future::ready(Err(cause.into())).boxed()
+                }
             },
         }
     }
@@ -129,7 +161,13 @@ impl<I> Clone for Next<I> {
     fn clone(&self) -> Self {
         Self(match &self.0 {
             Inner::Function(function) => Inner::Function(Arc::clone(function)),
-            Inner::Service { service, turns, .. } => Inner::Service {
+            Inner::Service {
+                service,
+                failure,
+                turns,
+                ..
+            } => Inner::Service {
+                failure: Arc::clone(failure),
                 service: Arc::clone(service),
                 turns: turns.clone(),
                 turn: None,

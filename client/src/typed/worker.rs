@@ -149,8 +149,8 @@ macro_rules! worker {
             /// Puts a tower layer around the handler. The first layer is the outermost, as in `ServiceBuilder`. Each is
             /// applied once, so its limits hold for all calls together.
             ///
-            /// An error of a call is a failed attempt, also that of `LoadShed`. Waiting for `poll_ready` is none: after a
-            /// tenth of [`Self::attempt_timeout`], the message is given back. An error of `poll_ready` ends the run.
+            /// An error of a call is a failed attempt, also that of `LoadShed`. Waiting for `poll_ready` is none: the
+            /// message is given back after 2 s at most, and comes again. An error of `poll_ready` ends the run.
             #[doc(alias = "middleware")]
             pub fn layer<L>(mut self, layer: L) -> Self
             where
@@ -159,7 +159,7 @@ macro_rules! worker {
                     + Send
                     + 'static,
             {
-                self.intake.layers.push(Box::new(move |inner| Next::of_service(layer.layer(inner))));
+                self.intake.layers.push(Box::new(move |inner| inner.inside(&layer)));
                 self
             }
         }
@@ -195,8 +195,9 @@ macro_rules! worker {
             }
             consumer_settings!();
 
-            /// Calls the function once the worker has joined, before the first handler. Its argument pauses and resumes the
-            /// worker from any task, and reports a group's lag.
+            /// Calls the function once the worker has joined, before the first handler. Its argument commits, pauses partitions
+            /// and reports a group's lag from any task. A group's member may have no partitions yet; to hold up all its work,
+            /// also through rebalances, stop the run.
             #[doc(alias = "control", alias = "pause", alias = "resume")]
             pub fn on_open(mut self, call: impl FnOnce(ConsumerControl) + Send + Sync + 'static) -> Self {
                 self.plan.on_open.push(Box::new(call));

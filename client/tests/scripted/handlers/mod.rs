@@ -3,6 +3,8 @@
 mod blocking;
 mod causes;
 mod close;
+mod layers;
+mod typed;
 
 use std::future::pending;
 use std::sync::Arc;
