@@ -207,6 +207,27 @@ impl Context {
         builder
     }
 
+    /// As [`Self::subscribe`], for a member with handlers.
+    pub fn subscribe_typed(
+        &self,
+        client: &Client,
+        group: &str,
+        subscription: Subscription,
+        choices: &mut Choices,
+    ) -> qute_client::Group<Vec<u8>> {
+        let mut member = client
+            .group(qute_client::Topic::bytes(""), group)
+            .topics(subscription.topics.to_topics())
+            .start(subscription.start)
+            .nearest_replica(choices.percent(50))
+            .buffer_bytes(choices.pick(&[16 << 10, 256 << 10, 32 << 20]));
+        if subscription.is_bounded {
+            member = member.until(Position::End);
+        }
+        self.record(Event::Subscribed(self.name.clone(), subscription));
+        member
+    }
+
     /// Takes the result of a run. Returns whether its last commit is confirmed.
     pub fn ended(&self, result: Result<RunReport>, is_bounded: bool) -> Result<bool> {
         let was_closing = is_bounded || self.stop.is_cancelled();

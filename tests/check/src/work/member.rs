@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use qute_client::{
-    Client, ConsumedRecord, Consumer, ConsumerControl, Delivery, HandlerError, OrderBy, Position,
-    Result, RunPolicy,
+    Client, ConsumedRecord, Consumer, ConsumerControl, Delivery, HandlerError, Message, OrderBy,
+    Position, Result,
 };
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -74,11 +75,25 @@ pub(super) async fn run(
         ?order,
         ?habits
     );
+    let commit_interval = choices.millis(&[300, 1_000, 5_000]);
+    let revoke_timeout = choices.millis(&[200, 3_000, 30_000]);
+    if let Some(order) = order {
+        let mut member = context
+            .subscribe_typed(client, &group.name, subscription, &mut choices)
+            .session_timeout(session_timeout)
+            .commit_interval(commit_interval)
+            .revoke_timeout(revoke_timeout)
+            .order_by(order);
+        if let Some(instance) = instance {
+            member = member.instance(instance);
+        }
+        return run_handlers(context, member, choices, habits, is_bounded).await;
+    }
     let mut builder = context
         .subscribe(client, subscription, &mut choices)
         .session_timeout(session_timeout)
-        .commit_interval(choices.millis(&[300, 1_000, 5_000]))
-        .revoke_timeout(choices.millis(&[200, 3_000, 30_000]));
+        .commit_interval(commit_interval)
+        .revoke_timeout(revoke_timeout);
     if let Some(instance) = instance {
         builder = builder.instance(instance);
     }
@@ -91,11 +106,7 @@ pub(super) async fn run(
         return Ok(());
     };
     context.record(Event::Opened(context.name.clone()));
-    let control = consumer.control();
-    if let Some(order) = order {
-        let run = run_handlers(context, consumer, choices, habits, order, is_bounded);
-        return watch::claims(context, control, run).await;
-    }
+    let control = OnceLock::from(consumer.control());
     let member = StreamMember {
         context,
         group: &group.name,
@@ -105,7 +116,7 @@ pub(super) async fn run(
         habits,
         held: BTreeMap::new(),
     };
-    watch::claims(context, control, member.run(consumer)).await
+    watch::claims(context, &control, member.run(consumer)).await
 }
 
 fn handled(context: &Context, record: &ConsumedRecord) {
@@ -136,41 +147,50 @@ fn begin(context: &Context, control: &ConsumerControl, records: &[ConsumedRecord
 
 async fn run_handlers(
     context: &Context,
-    consumer: Consumer,
+    member: qute_client::Group<Vec<u8>>,
     mut choices: Choices,
     habits: Habits,
-    order: OrderBy,
     is_bounded: bool,
 ) -> Result<()> {
-    let policy = RunPolicy::default()
+    let control = Arc::new(OnceLock::new());
+    let (opened, of_member) = (Arc::clone(&control), context.clone());
+    let member = member
         .concurrency(habits.concurrency)
-        .order_by(order)
         .backoff(choices.millis(&[10, 500]), Duration::from_secs(3))
-        .stop_timeout(choices.millis(&[0, 5_000]));
-    let (of_handlers, shared_choices) = (context.clone(), Mutex::new(choices.fork()));
-    let control = consumer.control();
-    context.record(Event::UsesRun(context.name.clone()));
-    let handle = move |records: Vec<ConsumedRecord>| {
-        let (context, mut choices) = (of_handlers.clone(), shared_choices.lock().fork());
-        begin(&context, &control, &records);
-        async move {
-            context.dawdle(choices.up_to(habits.delay_max)).await;
-            if choices.percent(habits.fail_percent) && !context.is_catching_up() {
-                return Err(HandlerError::from("the handler fails on purpose"));
-            }
-            records.iter().for_each(|record| handled(&context, record));
-            Ok(())
+        .stop_timeout(choices.millis(&[0, 5_000]))
+        .on_open(move |control| {
+            opened.get_or_init(|| control);
+            of_member.record(Event::Opened(of_member.name.clone()));
+            of_member.record(Event::UsesRun(of_member.name.clone()));
+        });
+    let (opened, of_handlers) = (Arc::clone(&control), context.clone());
+    let shared_choices = Arc::new(Mutex::new(choices.fork()));
+    let handle = move |messages: Vec<Message<Vec<u8>>>| async move {
+        let (context, mut choices) = (&of_handlers, shared_choices.lock().fork());
+        let records = Vec::from_iter(messages.iter().map(|it| it.record().clone()));
+        begin(
+            context,
+            opened.get().ok_or("the member is not open")?,
+            &records,
+        );
+        context.dawdle(choices.up_to(habits.delay_max)).await;
+        if choices.percent(habits.fail_percent) && !context.is_catching_up() {
+            return Err(HandlerError::from("the handler fails on purpose"));
         }
+        records.iter().for_each(|record| handled(context, record));
+        Ok(())
     };
     let stop = context.stop.cancelled();
     let result = if choices.percent(30) {
-        let wait = context.shared.batch_interval / 10;
-        consumer.run_batches(policy, 5, wait, handle, stop).await
+        let member = member.batches(5, context.shared.batch_interval / 10);
+        watch::claims(context, &control, member.run(handle, stop)).await
     } else {
-        consumer
-            .run(policy, move |record| handle(vec![record]), stop)
-            .await
+        let run = member.run(move |message| handle(vec![message]), stop);
+        watch::claims(context, &control, run).await
     };
+    if control.get().is_none() {
+        return result.map(drop);
+    }
     if context.ended(result, is_bounded)? && !context.stop.is_cancelled() {
         context.record(Event::ReachedEnd(context.name.clone()));
     }

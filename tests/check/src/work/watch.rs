@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::pin::pin;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use qute_client::{Client, ConsumerControl};
@@ -59,12 +60,12 @@ impl<F: FnMut()> Drop for LastLook<F> {
 /// Runs `main`, and watches the claims of its consumer meanwhile.
 pub(super) async fn claims<T>(
     context: &Context,
-    control: ConsumerControl,
+    control: &OnceLock<ConsumerControl>,
     main: impl Future<Output = T>,
 ) -> T {
     let look = || {
         if context.shared.is_before(Phase::CatchingUp) && !context.shared.load.is_paused() {
-            for (place, progress) in control.partitions() {
+            for (place, progress) in control.get().into_iter().flat_map(|it| it.partitions()) {
                 context.record(Event::Held {
                     program: context.name.clone(),
                     place,

@@ -1,12 +1,14 @@
 //! Programs that work off the run's queue, or transform into its first topic.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use qute_client::{
-    Client, ConsumedRecord, Consumer, ConsumerBuilder, Failure, HandlerError, OrderBy, ReadError,
-    Record, Result, RunPolicy,
+    Client, ConsumedRecord, Consumer, ConsumerBuilder, Failure, HandlerError, Message, OrderBy,
+    ReadError, Record, Result, RunPolicy, Topic,
 };
+use tokio::sync::oneshot;
 
 use super::context::{Choices, Context};
 use super::payload;
@@ -28,8 +30,8 @@ struct Habits {
 }
 
 impl Habits {
-    fn new(context: &Context, choices: &mut Choices) -> std::sync::Arc<Self> {
-        std::sync::Arc::new(Self {
+    fn new(context: &Context, choices: &mut Choices) -> Arc<Self> {
+        Arc::new(Self {
             context: context.clone(),
             delay_max: context.shared.batch_interval / 10 * choices.pick(&[0, 1, 10, 40]),
             fail_percent: choices.pick(&[0, 3, 25]),
@@ -142,13 +144,16 @@ async fn open(
         .transpose()
 }
 
-fn policy(habits: &Habits, choices: &mut Choices) -> RunPolicy {
-    RunPolicy::default()
-        .concurrency(choices.pick(&[1, 4, 32]))
-        .retry_for(RETRY_FOR)
-        .backoff(habits.backoff, Duration::from_secs(3))
-        .stop_timeout(choices.millis(&[0, 5_000]))
-        .cancel_when_lost(choices.percent(50))
+/// Chooses the settings of a run, for a policy or a typed worker.
+macro_rules! with_policy {
+    ($settings:expr, $habits:expr, $choices:expr) => {
+        $settings
+            .concurrency($choices.pick(&[1, 4, 32]))
+            .retry_for(RETRY_FOR)
+            .backoff($habits.backoff, Duration::from_secs(3))
+            .stop_timeout($choices.millis(&[0, 5_000]))
+            .cancel_when_lost($choices.percent(50))
+    };
 }
 
 pub(super) async fn work(
@@ -157,15 +162,18 @@ pub(super) async fn work(
     mut choices: Choices,
     crew: &Crew,
 ) -> Result<()> {
+    if choices.percent(30) {
+        return work_typed(context, client, choices, crew).await;
+    }
     let builder = client.consumer(crew.topics.to_topics()).queue(&crew.name);
     let Some(consumer) = open(context, builder, &mut choices).await? else {
         return Ok(());
     };
     let (habits, stop) = (Habits::new(context, &mut choices), context.stop.cancelled());
-    let policy = policy(&habits, &mut choices)
+    let policy = with_policy!(RunPolicy::default(), habits, choices)
         .crashes_max(crew.crashes_max)
         .dead_letters(DEAD_LETTERS);
-    if choices.percent(25) {
+    if choices.percent(35) {
         return stream(&habits, consumer, choices).await;
     }
     context.record(Event::UsesRun(context.name.clone()));
@@ -173,7 +181,7 @@ pub(super) async fn work(
         let habits = habits.clone();
         async move { habits.handle(&records).await }
     };
-    let result = match choices.percent(30) {
+    let result = match choices.percent(50) {
         true => {
             consumer
                 .run_batches(policy, 5, context.shared.batch_interval / 10, handle, stop)
@@ -186,6 +194,33 @@ pub(super) async fn work(
         }
     };
     context.ended(result, false).map(drop)
+}
+
+async fn work_typed(
+    context: &Context,
+    client: &Client,
+    mut choices: Choices,
+    crew: &Crew,
+) -> Result<()> {
+    async fn handle(job: Message<Vec<u8>>, habits: Arc<Habits>) -> Result<(), HandlerError> {
+        habits.handle(std::slice::from_ref(job.record())).await
+    }
+    let habits = Habits::new(context, &mut choices);
+    let (opened, mut opening) = oneshot::channel();
+    let worker = client.queue(Topic::bytes(""), &crew.name);
+    let worker = with_policy!(worker, habits, choices)
+        .topics(crew.topics.to_topics())
+        .buffer_bytes(choices.pick(&[16 << 10, 32 << 20]))
+        .session_timeout(choices.millis(&[2_000, 5_000, 10_000]))
+        .crashes_max(crew.crashes_max)
+        .dead_letters(DEAD_LETTERS)
+        .on_open(move |_| _ = opened.send(()));
+    context.record(Event::UsesRun(context.name.clone()));
+    let run = worker.state(habits).run(handle, context.stop.cancelled());
+    match (run.await, opening.try_recv()) {
+        (result, Ok(())) => context.ended(result, false).map(drop),
+        (result, Err(_)) => result.map(drop),
+    }
 }
 
 /// Takes records one by one, and acknowledges, returns or drops each.
@@ -236,8 +271,8 @@ pub(super) async fn transform(
         return Ok(());
     };
     let habits = Habits::new(context, &mut choices);
-    let policy =
-        policy(&habits, &mut choices).order_by(choices.pick(&[OrderBy::Key, OrderBy::None]));
+    let policy = with_policy!(RunPolicy::default(), habits, choices)
+        .order_by(choices.pick(&[OrderBy::Key, OrderBy::None]));
     let handle = move |input| {
         let habits = habits.clone();
         async move { habits.transform(input).await }
