@@ -16,6 +16,7 @@
 //! | [`idle`] | what replicas cost while nothing happens |
 //! | [`groups`] | what consumer groups cost their coordinators |
 //! | [`queue`] | how busy the workers of a queue are, and what delayed records cost |
+//! | [`typed`] | the rate of typed handlers beside that of untyped ones |
 //! | [`instructions`] | fixed work on the hot paths, for `bench/instructions` |
 //! | [`disk`] | the ceiling that the disk sets, without Qute |
 //! | [`disk_limit`] | the same for several files at once |
@@ -40,3 +41,4 @@ pub mod restart;
 pub mod rolls;
 mod slow_disk;
 pub mod target;
+pub mod typed;

@@ -16,9 +16,10 @@ use qute_bench::queue::QueueArgs;
 use qute_bench::restart::RestartArgs;
 use qute_bench::rolls::RollsArgs;
 use qute_bench::target::{BrokerArgs, Target, TargetArgs};
+use qute_bench::typed::TypedArgs;
 use qute_bench::{
     disk, failover, frozen, groups, idle, instructions, load, many_topics, memory, queue, restart,
-    rolls,
+    rolls, typed,
 };
 use qute_client::ClientConfig;
 use serde_json::Value;
@@ -116,6 +117,8 @@ enum Command {
     },
     /// How many times workers fetch the bytes of their jobs
     QueueFetch,
+    /// The rate of typed handlers beside that of untyped ones, in a group and in a queue
+    Typed(TypedArgs),
     /// Do the fixed work of one case, whose instructions `bench/instructions` counts
     Instructions {
         /// The case; without it, all cases are listed
@@ -177,6 +180,7 @@ fn main() -> Result<()> {
         Command::Queue(args) => queue::busy(&args),
         Command::FailingJobs { jobs } => queue::failing(jobs),
         Command::RetryingJobs { jobs } => queue::retrying(jobs),
+        Command::Typed(args) => typed::measure(&args),
         Command::QueueFetch => queue::fetched(),
         Command::Delayed { records } => queue::delayed(&records),
         Command::Instructions { case } => instructions::run(case),
