@@ -184,6 +184,7 @@ mod tests {
                 value: None,
             }],
             attempt: 1,
+            batch_crc: 0,
         }
     }
 
@@ -200,6 +201,7 @@ mod tests {
             value: record.value,
             headers: record.headers,
             attempt: 1,
+            batch_crc: 0,
         }
     }
 

@@ -363,6 +363,8 @@ pub struct ConsumedRecord {
     pub headers: Vec<RecordHeader>,
     /// Counts how often this consumer has received the record, from 1. A queue counts the attempts of all its workers.
     pub attempt: u32,
+    /// The checksum of its batch, which is part of its fingerprint (S38).
+    pub(crate) batch_crc: u32,
 }
 
 impl ConsumedRecord {
@@ -486,6 +488,7 @@ mod tests {
             value: record.value.clone(),
             headers: record.headers.clone(),
             attempt: 1,
+            batch_crc: 0,
         }
     }
 

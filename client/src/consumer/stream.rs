@@ -110,6 +110,7 @@ impl Hand {
             value: record.value,
             headers: record.headers,
             attempt: 1,
+            batch_crc: self.batch.fetched.batch.header().crc,
         }
     }
 }

@@ -70,6 +70,7 @@ pub(super) fn record(offset: u64) -> ConsumedRecord {
         value: None,
         headers: Vec::new(),
         attempt: 1,
+        batch_crc: 0,
     }
 }
 

@@ -115,6 +115,7 @@ impl BatchCache {
                 value: copy(&record.value),
                 headers,
                 attempt: 1,
+                batch_crc: batch.view.header().crc,
             }
         });
         Ok(records.collect())

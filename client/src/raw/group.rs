@@ -46,7 +46,7 @@ pub async fn list_groups(client: &Client) -> Result<Vec<v1::GroupListing>> {
 /// A group, which need not exist, as one client may use it.
 pub struct Group {
     shared: Arc<Shared>,
-    name: String,
+    pub(super) name: String,
 }
 
 impl Group {

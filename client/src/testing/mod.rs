@@ -71,6 +71,7 @@ pub fn received(record: Record) -> ConsumedRecord {
         value: record.value,
         headers: record.headers,
         attempt: 1,
+        batch_crc: 0,
     }
 }
 

@@ -162,6 +162,15 @@ macro_rules! worker {
                 self.intake.layers.push(Box::new(move |inner| inner.inside(&layer)));
                 self
             }
+
+            /// For Qute's crates that add a way to run: makes the last layer the outermost.
+            #[doc(hidden)]
+            pub fn hoist_last_layer(mut self) -> Self {
+                if let Some(last) = self.intake.layers.pop() {
+                    self.intake.layers.insert(0, last);
+                }
+                self
+            }
         }
 
         impl<T, S, I> $worker<T, S, I> {

@@ -379,6 +379,7 @@ impl Fake {
                     value: record.value,
                     headers: record.headers,
                     attempt: 1,
+                    batch_crc: batch.header().crc,
                 });
             }
         }
