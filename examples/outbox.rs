@@ -30,7 +30,7 @@ async fn main() -> Result<()> {
 pub async fn shop(client: &Client, pool: &PgPool) -> Result<()> {
     let orders = "CREATE TABLE IF NOT EXISTS outbox_example (id bigserial PRIMARY KEY, customer text NOT NULL)";
     sqlx::query(orders).execute(pool).await?;
-    outbox::create_tables(pool).await?;
+    qute_postgres::create_tables(pool).await?;
     let outbox = Outbox::open(client, pool).await?;
 
     // A service would pass `shutdown_signal()`.

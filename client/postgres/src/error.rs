@@ -11,8 +11,10 @@ pub enum Error {
     #[error("PostgreSQL: {message}")]
     #[non_exhaustive]
     Database {
-        /// The SQLSTATE, if the server has answered.
-        code: Option<String>,
+        /// It is a cause, because `anyhow` hides the type of the error that it wraps.
+        #[source]
+        #[doc(hidden)]
+        code: Option<SqlState>,
         /// What the server or the driver has said, with its causes.
         message: String,
     },
@@ -24,11 +26,16 @@ pub enum Error {
     Qute(#[from] qute_client::Error),
 }
 
+/// The code with which the server has answered.
+#[derive(Debug, thiserror::Error)]
+#[error("SQLSTATE {0}")]
+pub struct SqlState(pub(crate) String);
+
 impl Error {
     /// The SQLSTATE, if PostgreSQL has answered with one.
     pub fn code(&self) -> Option<&str> {
         match self {
-            Self::Database { code, .. } => code.as_deref(),
+            Self::Database { code, .. } => code.as_ref().map(|code| code.0.as_str()),
             _ => None,
         }
     }

@@ -1,7 +1,23 @@
-//! Names a missing table or right at the start, before any work depends on it.
+//! Creates tables, and names a missing table or right at the start, before any work depends on it.
 
 use crate::driver::{Sql, literal};
 use crate::error::{Error, Result};
+
+/// Applies the schema unless all these tables exist. Commas separate their names.
+pub(crate) async fn create(sql: &mut dyn Sql, tables: &str, schema: &str) -> Result<()> {
+    let missing = format!(
+        "SELECT name FROM unnest('{{{tables}}}'::text[]) name WHERE to_regclass(name) IS NULL"
+    );
+    if !sql.script_rows(&missing).await?.is_empty() {
+        // `IF NOT EXISTS` does not wait for a concurrent creation, but fails on it.
+        let script = format!(
+            "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL client_min_messages = warning;
+            SELECT pg_advisory_xact_lock(hashtext('qute_outbox')); {schema} COMMIT"
+        );
+        sql.script(&script).await?;
+    }
+    Ok(())
+}
 
 /// Checks that the search path has the table, and that the role has these rights on it. `remedy` says how to create it.
 pub(crate) async fn require(

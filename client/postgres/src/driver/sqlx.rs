@@ -5,13 +5,13 @@ use sqlx::postgres::{PgConnection, PgPool, PgRow, Postgres};
 use sqlx::{AssertSqlSafe, Column as _, Executor as _, Row as _, TypeInfo as _};
 
 use super::{Connect, Database, Parameter, Row, Sql, Transaction, Value, unexpected_column};
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, SqlState};
 
 impl From<sqlx::Error> for Error {
     fn from(error: sqlx::Error) -> Self {
         match error.as_database_error() {
             Some(refusal) => Self::Database {
-                code: refusal.code().map(Into::into),
+                code: refusal.code().map(|code| SqlState(code.into())),
                 message: refusal.message().into(),
             },
             None => Self::database(error.to_string()),

@@ -9,13 +9,13 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Config, SimpleQueryMessage, Socket};
 
 use super::{Connect, Database, Parameter, Row, Sql, Transaction, Value, unexpected_column};
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, SqlState};
 
 impl From<tokio_postgres::Error> for Error {
     fn from(error: tokio_postgres::Error) -> Self {
         match (error.as_db_error(), error.source()) {
             (Some(refusal), _) => Self::Database {
-                code: Some(refusal.code().code().into()),
+                code: Some(SqlState(refusal.code().code().into())),
                 message: refusal.message().into(),
             },
             (None, Some(cause)) => Self::database(format!("{error}: {cause}")),

@@ -8,7 +8,7 @@
 //! use qute_postgres::outbox::{self, Outbox};
 //!
 //! # async fn example(client: Client, pool: sqlx::PgPool) -> anyhow::Result<()> {
-//! outbox::create_tables(&pool).await?;
+//! qute_postgres::create_tables(&pool).await?;
 //! let outbox = Outbox::open(&client, &pool).await?;
 //!
 //! let mut transaction = pool.begin().await?;
@@ -33,30 +33,12 @@ use crate::tables;
 /// The statements that create the tables of the outbox unless they exist, for a migration tool.
 pub const SCHEMA: &str = include_str!("schema.sql");
 
-const REMEDY: &str = "create the outbox with `outbox::create_tables`, or with the SQL of `qute relay --print-schema`";
+const REMEDY: &str = "create the outbox with `qute_postgres::create_tables`, or with the SQL of `qute relay --print-schema`";
 
-const EXISTS: &str = "
-    SELECT 1 FROM unnest('{qute_outbox, qute_outbox_refused, qute_outbox_lanes, qute_outbox_relay}'::text[]) name
-    HAVING bool_and(to_regclass(name) IS NOT NULL)";
+pub(crate) const TABLES: &str =
+    "qute_outbox,qute_outbox_refused,qute_outbox_lanes,qute_outbox_relay";
 
 const INSERT: &str = "INSERT INTO qute_outbox (topic, key, value, headers, partition, timestamp_ms) VALUES ($1, $2, $3, $4, $5, $6)";
-
-/// Applies [`SCHEMA`] in the first schema of the search path, unless the tables exist. Any number of programs may call it at once.
-///
-/// # Errors
-/// PostgreSQL cannot be reached, or the role may not create tables.
-pub async fn create_tables(database: &impl Database) -> Result<()> {
-    let mut sql = database.open().await?;
-    if sql.script_rows(EXISTS).await?.is_empty() {
-        // `IF NOT EXISTS` does not wait for a concurrent creation, but fails on it.
-        let script = format!(
-            "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL client_min_messages = warning;
-            SELECT pg_advisory_xact_lock(hashtext('qute_outbox')); {SCHEMA} COMMIT"
-        );
-        sql.script(&script).await?;
-    }
-    Ok(())
-}
 
 /// Puts records into the outbox. Cheap to clone.
 #[derive(Debug, Clone)]

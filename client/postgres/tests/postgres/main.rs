@@ -9,5 +9,7 @@
     reason = "test code"
 )]
 
+mod handler;
 mod harness;
 mod outbox;
+mod process;

@@ -41,7 +41,7 @@ impl Shop {
         let cluster = Cluster::start(1).await?;
         cluster.create_topic("orders", partitions).await?;
         let client = cluster.client().await?;
-        outbox::create_tables(&db.pool).await?;
+        qute_postgres::create_tables(&db.pool).await?;
         let outbox = Outbox::open(&client, &db.pool).await?;
         Ok(Self {
             db,

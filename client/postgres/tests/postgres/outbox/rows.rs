@@ -176,7 +176,7 @@ async fn missing_table_or_right_and_another_layout_are_named_at_the_start() -> R
         assert!(error.contains("--print-schema"), "{error}");
     }
 
-    try_join_all((0..4).map(|_| outbox::create_tables(&db.pool))).await?;
+    try_join_all((0..4).map(|_| qute_postgres::create_tables(&db.pool))).await?;
     db.run(outbox::SCHEMA).await?;
     assert_eq!(
         db.number("SELECT count(*) FROM qute_outbox_relay").await?,
@@ -188,7 +188,7 @@ async fn missing_table_or_right_and_another_layout_are_named_at_the_start() -> R
     ))
     .await?;
     let limited = PgPool::connect(&db.url.replace("postgres@", &format!("{role}@"))).await?;
-    outbox::create_tables(&limited).await?;
+    qute_postgres::create_tables(&limited).await?;
     let error = open(&limited).await;
     assert!(error.contains("GRANT INSERT ON qute_outbox TO"), "{error}");
     let error = relay(&limited).await;
