@@ -154,6 +154,7 @@ def soak() -> list[Part]:
         *shares("power-cuts", 5, Inputs(("tests/long", "broker/log"), ("qute-log",))),
         Part("long/console", "tests/long 10 console", also(CONSOLE, "tests/long")),
         Part("long/deploy", "tests/long 10 deploy", also(DEPLOY, "tests/long")),
+        suite("long/postgres", "tests/postgres/run cargo test --workspace --locked --test postgres drill", RUST),
         *map(fault, sorted(ROOT.glob("tests/sim/faults/*.patch"))),
         *(
             Part(f"chaos/{k}", chaos, Inputs(crates=("qute-chaos", "qute-broker-daemon")), (OPTIMIZED,))

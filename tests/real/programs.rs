@@ -156,7 +156,6 @@ fn examples_do_what_they_say() -> Result<()> {
     produce.run_with(b"ann\ttea\nbob\tcoffee\n")?.ok()?;
     for (name, text) in [
         ("table", "1 prices, and tea costs 2.7\ntea = 2.7"),
-        ("offsets_in_database", "2 results\n2 results"),
         ("web_handler", "listening on"),
         ("producer", "hello 9"),
         ("reader", "name-0 = hello 9"),

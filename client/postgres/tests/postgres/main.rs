@@ -9,7 +9,9 @@
     reason = "test code"
 )]
 
+mod drill;
 mod handler;
 mod harness;
 mod outbox;
 mod process;
+mod service;
