@@ -37,6 +37,7 @@ pub(crate) fn log_filter(command: &Command) -> Option<&'static str> {
         Command::Work(_) => "warn",
         Command::Agent(_) => "warn",
         Command::Kafka(_) => "warn,qute_kafka=info",
+        Command::Relay(_) => "warn,qute_postgres=info",
         Command::Table(_) | Command::Topic(Topic::Compact(_)) => "off,qute_client::table=warn",
         Command::Archive(_) | Command::Failover(_) | Command::Partition(Partition::Recreate(_)) => {
             "off"
@@ -71,6 +72,7 @@ fn service(command: &Command) -> Option<Service> {
         Command::Archive(args) if !args.end && !args.verify => Service::new("qute archive"),
         Command::Console(_) => Service::new("qute console"),
         Command::Exporter(_) => Service::new("qute exporter"),
+        Command::Relay(args) if !args.print_schema => Service::new("qute relay"),
         Command::Kafka(args) => Service {
             listener_certificate: args.listen_certificate.clone(),
             ..Service::new("qute kafka")
@@ -230,6 +232,7 @@ fn start<'a>(command: Command, global: &'a Global, overrides: &'a Overrides) -> 
             Box::pin(async move { commands::agent::run(&args, global, &interrupt()?).await })
         }
         Command::Kafka(args) => Box::pin(commands::kafka::run(args, global, interrupt)),
+        Command::Relay(args) => Box::pin(commands::relay::run(args, global, interrupt)),
     }
 }
 

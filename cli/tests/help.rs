@@ -24,7 +24,10 @@ const DESTROY_NOTHING: &[(&str, &str)] = &[
         "they only add topics, records or copies",
         "archive, bench end-to-end, bench produce, mirror, produce, topic create",
     ),
-    ("they commit only what they have handled", "consume, work"),
+    (
+        "they commit only what they have handled",
+        "consume, relay, work",
+    ),
     (
         "another command takes the change back",
         "acl add, cluster undrain, context use, partition lead, queue pause, queue resume",

@@ -16,8 +16,8 @@ use super::{
     Compact, Console, Consume, ConsumeOptions, ContextCommand, Dev, DevOptions, Exporter, Extended,
     Failover, Global, GrantAgent, GroupCommand, GroupOptions, Kafka, KeyOptions, Man, Mirror,
     MirrorOptions, PartitionCommand, PartitionOf, PrintTable, Produce, QueueCommand, QuotaCommand,
-    Recreate, Redrive, RedriveOptions, TaskCommand, Top, TopicCommand, TopicOptions, UserCommand,
-    Work, WorkOptions, help, yes,
+    Recreate, Redrive, RedriveOptions, Relay, TaskCommand, Top, TopicCommand, TopicOptions,
+    UserCommand, Work, WorkOptions, help, yes,
 };
 
 /// Where scripts go.
@@ -136,6 +136,7 @@ pub(crate) enum Command {
     /// List, describe and forget the tasks that the cluster expects
     #[command(subcommand)]
     Task(TaskCommand),
+    Relay(Relay),
 }
 
 #[derive(Debug, Subcommand)]

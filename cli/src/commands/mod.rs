@@ -27,6 +27,7 @@ pub mod partition_of;
 pub mod produce;
 pub(crate) mod queue;
 pub mod redrive;
+pub(crate) mod relay;
 pub(crate) mod table;
 pub(crate) mod task;
 pub mod top;

@@ -129,6 +129,11 @@ pub(super) const EXAMPLES: &[(&str, &[&str])] = &[
         "qute kafka",
     ]),
     ("qute exporter", &["qute exporter --listen 127.0.0.1:7790 --interval 30s"]),
+    ("qute relay", &[
+        "# Print the tables for a migration",
+        "qute relay --print-schema",
+        "qute relay postgres://shop@db.internal/shop",
+    ]),
     ("qute archive", &[
         "qute archive orders invoices --to s3://backups/qute --every 1m",
         "# Check an archive for damage",

@@ -27,7 +27,7 @@ const HEADINGS: &[(&str, &[&str])] = &[
         ],
     ),
     ("Jobs", &["work", "queue", "redrive"]),
-    ("Services", &["agent", "kafka", "exporter"]),
+    ("Services", &["agent", "kafka", "exporter", "relay"]),
     ("Copies of your data", &["archive", "mirror", "failover"]),
     (
         "Operating a cluster",

@@ -122,6 +122,9 @@ fn rounds(status: &Status) -> Option<Check> {
             "no worker of queue {} stores the ticks of this periodic job",
             quoted(&task.group)
         ),
+        State::Late if task.kind == Kind::Relay => {
+            "no relay sends the rows of this outbox".to_owned()
+        }
         State::Late => format!(
             "it has missed three rounds or more, of {} each",
             rounded(task.interval)
@@ -168,10 +171,13 @@ fn is_backup(task: &Task) -> bool {
 
 fn failing_topics(status: &Status) -> Vec<Check> {
     let task = &status.task;
-    let advice = format!(
-        "repair the cause, and a later round takes it up; the log of {} says more",
-        task.runner
-    );
+    let advice = match task.kind {
+        Kind::Relay => "repair the cause; rows that are set aside then have to be sent again or deleted (docs/POSTGRES.md#refused-rows)".to_owned(),
+        _ => format!(
+            "repair the cause, and a later round takes it up; the log of {} says more",
+            task.runner
+        ),
+    };
     let named = task.failures.iter().map(|failure| {
         let message = format!("topic {}", topic_failure(status, failure));
         // Rounds succeed while single topics fail, so the task is not late although their archive is.

@@ -140,8 +140,12 @@ fn behind(status: &Status) -> Option<Duration> {
     let task = &status.task;
     let is_bounded = task.complete_ms.or(task.last_success_ms).is_some()
         && task.failures.iter().all(|it| it.complete_ms.is_some());
-    (is_bounded || matches!(task.kind, Kind::Compact | Kind::Lag | Kind::Periodic))
-        .then_some(task.behind)
+    (is_bounded
+        || matches!(
+            task.kind,
+            Kind::Compact | Kind::Lag | Kind::Periodic | Kind::Relay
+        ))
+    .then_some(task.behind)
 }
 
 /// What losing the cluster would cost now. `None` for a task that protects nothing.
