@@ -17,6 +17,7 @@
 //! | [`groups`] | what consumer groups cost their coordinators |
 //! | [`queue`] | how busy the workers of a queue are, and what delayed records cost |
 //! | [`typed`] | the rate of typed handlers beside that of untyped ones |
+//! | [`outbox`] | the writers and the relay of an outbox in PostgreSQL |
 //! | [`instructions`] | fixed work on the hot paths, for `bench/instructions` |
 //! | [`disk`] | the ceiling that the disk sets, without Qute |
 //! | [`disk_limit`] | the same for several files at once |
@@ -35,6 +36,7 @@ pub mod instructions;
 pub mod load;
 pub mod many_topics;
 pub mod memory;
+pub mod outbox;
 mod partitions;
 pub mod queue;
 pub mod restart;

@@ -12,6 +12,7 @@ use qute_bench::instructions::Case;
 use qute_bench::load::LoadArgs;
 use qute_bench::many_topics::ManyTopicsArgs;
 use qute_bench::memory::MemoryArgs;
+use qute_bench::outbox::{self, OutboxArgs};
 use qute_bench::queue::QueueArgs;
 use qute_bench::restart::RestartArgs;
 use qute_bench::rolls::RollsArgs;
@@ -119,6 +120,8 @@ enum Command {
     QueueFetch,
     /// The rate of typed handlers beside that of untyped ones, in a group and in a queue
     Typed(TypedArgs),
+    /// The writers of an outbox with NOTIFY and without, whether its relay keeps up, and the delay
+    Outbox(OutboxArgs),
     /// Do the fixed work of one case, whose instructions `bench/instructions` counts
     Instructions {
         /// The case; without it, all cases are listed
@@ -181,6 +184,7 @@ fn main() -> Result<()> {
         Command::FailingJobs { jobs } => queue::failing(jobs),
         Command::RetryingJobs { jobs } => queue::retrying(jobs),
         Command::Typed(args) => typed::measure(&args),
+        Command::Outbox(args) => outbox::measure(&args),
         Command::QueueFetch => queue::fetched(),
         Command::Delayed { records } => queue::delayed(&records),
         Command::Instructions { case } => instructions::run(case),
