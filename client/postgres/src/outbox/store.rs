@@ -26,6 +26,7 @@ use crate::tables;
 
 /// The layout of the tables that this release knows.
 const LAYOUT: i64 = 1;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// After so long, a connection counts as dead. The limit doubles each time, in case that the statement is only slow.
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(600);
@@ -94,19 +95,22 @@ impl Tables {
             "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = {}; {script}",
             limit.as_millis()
         );
-        let call = async {
-            let mut sql = match self.connection.take() {
-                Some(sql) => sql,
-                None => connect(&*self.database).await?,
-            };
-            let rows = sql.script_rows(&script).await?;
-            self.connection = Some(sql);
-            Ok::<_, Error>(rows)
+        let mut sql = match self.connection.take() {
+            Some(sql) => sql,
+            None => {
+                let late = |_| Error::database(format!("no connection within {CONNECT_TIMEOUT:?}"));
+                let connecting = timeout(CONNECT_TIMEOUT, connect(&*self.database));
+                connecting.await.map_err(late)??
+            }
         };
-        let failure = match timeout(limit, call).await {
+        let failure = match timeout(limit, sql.script_rows(&script)).await {
+            Ok(Ok(rows)) => {
+                self.connection = Some(sql);
+                return Ok(rows);
+            }
             Ok(Err(error)) if error.code() == Some(QUERY_CANCELED) => error,
-            Ok(result) => return result,
-            Err(_) => Error::database(format!("no connection or no answer within {limit:?}")),
+            Ok(Err(error)) => return Err(error),
+            Err(_) => Error::database(format!("no answer within {limit:?}")),
         };
         self.timeout = (limit * 2).min(CALL_TIMEOUT_MAX);
         Err(failure)
@@ -142,6 +146,7 @@ impl Tables {
             )));
         }
         if lease.number::<i64>()? != token {
+            self.timeout = CALL_TIMEOUT;
             return Ok(None);
         }
         let mut state = State {

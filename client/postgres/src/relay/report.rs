@@ -1,10 +1,13 @@
 //! The task by which the cluster misses a relay that has stopped, and learns of its failures.
 
 use std::collections::BTreeMap;
+use std::sync::Once;
 use std::time::Duration;
 
-use qute_client::Client;
 use qute_client::raw::tasks::{FailedTopic, Kind, Outcome, Report, Reporter};
+use qute_client::{Client, raw};
+use qute_proto::features;
+use tracing::warn;
 
 use super::active::Active;
 use super::store::{Refused, State};
@@ -17,6 +20,8 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(5);
 
 /// The task of one outbox. Only the relay that was active last reports it.
 pub(super) struct Task {
+    client: Client,
+    level_warning: Once,
     reporter: Reporter,
     template: Report,
 }
@@ -31,9 +36,21 @@ impl Task {
         );
         let runner = format!("the relay of database {}", state.database.escape_debug());
         Self {
+            client: client.clone(),
+            level_warning: Once::new(),
             reporter: Reporter::new(client, GROUP),
             template: Report::new(Kind::Relay, &name, &runner, INTERVAL),
         }
+    }
+
+    fn report(&self, report: Report) {
+        let is_known = raw::cluster_id(&self.client).is_some();
+        if !is_known || raw::feature_level(&self.client) >= features::RELAYS {
+            return self.reporter.report(report);
+        }
+        self.level_warning.call_once(|| {
+            warn!("the cluster is below feature level 6, so `qute doctor` will not notice when this relay stops, and keys can lose their order while partitions are added");
+        });
     }
 
     pub(super) fn name(&self) -> String {
@@ -59,7 +76,7 @@ impl Task {
             error: causes.join("; "),
             complete_age: None,
         });
-        self.reporter.report(Report {
+        self.report(Report {
             failures: failures.collect(),
             ..self.template.with(Outcome::Succeeded)
         });
@@ -67,6 +84,6 @@ impl Task {
 
     pub(super) fn failed(&self, error: &Error) {
         let outcome = Outcome::Failed(error.to_string());
-        self.reporter.report(self.template.with(outcome));
+        self.report(self.template.with(outcome));
     }
 }
