@@ -1,7 +1,7 @@
 //! A topic grows twice under producers that share their keys, a lagging group and a reader, while brokers and programs fail.
 //!
 //! S36: each consumer first handles two records of a key in order if one producer sent them, or if one was acknowledged before
-//! the other was sent. The verdict knows nothing of barriers.
+//! the other was sent. The verdict knows nothing of barriers. An outbox has a growing topic of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use parking_lot::Mutex;
-use qute_client::{Client, Position, ProducerConfig, Record, SendError, TopicSpec};
+use qute_client::{Client, ClientConfig, Position, ProducerConfig, Record, SendError, TopicSpec};
 use qute_env::random::rng;
 use rand::RngExt as _;
 use tokio::time::{Instant, sleep};
 
+use crate::outbox::Outbox;
 use crate::world::net::CallFault;
 use crate::world::{Process, World};
 use crate::{Cluster, until};
@@ -109,6 +110,8 @@ pub(crate) async fn run(world: &Arc<World>) -> Result<BTreeMap<String, u64>> {
     client
         .create_topic(TopicSpec::new(TOPIC).partitions(1))
         .await?;
+    let hosts = [(); 2].map(|()| cluster.new_client_host());
+    let outbox = Outbox::start(ClientConfig::new(&cluster.bootstrap())?, hosts).await?;
     let run = Arc::new(Run {
         cluster,
         ledger: Mutex::default(),
@@ -119,12 +122,14 @@ pub(crate) async fn run(world: &Arc<World>) -> Result<BTreeMap<String, u64>> {
     let _reader = run.start("reader", Arc::clone(&run).consume(Consumer::Reader));
     let (.., _members) = tokio::try_join!(
         run.grow(&client),
+        Box::pin(outbox.work(Duration::from_secs(15))),
         run.hit_brokers(),
         run.hit_producers(&producers),
         run.keep_members()
     )?;
     let is_complete = async || Ok(run.ledger.lock().is_complete().then_some(()));
     until("the consumers have all records", CATCH_UP, is_complete).await?;
+    let relayed = Box::pin(outbox.judge()).await?;
     let ledger = run.ledger.lock();
     ledger.judge()?;
     let refused = ledger
@@ -134,6 +139,7 @@ pub(crate) async fn run(world: &Arc<World>) -> Result<BTreeMap<String, u64>> {
     let counts = [
         ("growth.sent", ledger.sent.len()),
         ("growth.refused", refused.count()),
+        ("growth.relayed", relayed),
     ];
     Ok(counts
         .map(|(name, count)| (name.to_owned(), count as u64))

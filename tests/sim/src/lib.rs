@@ -13,6 +13,7 @@
 //! | `copies` | the seeds in which a mirror is killed, and groups fail over to its copy |
 //! | `kafka` | the seeds in which Kafka's clients use gateways that fail |
 //! | `combined` | the seeds in which all features run together, through faults and recovery commands |
+//! | `outbox` | relays on a model of their tables, in the seeds of `growth` and `combined` |
 //! | `operation` | the clients and the notices of mirrors, failovers and restores |
 //! | [`batch`] | many seeds, each in a process of its own |
 //! | [`rare_paths`] | which paths the seeds should take |
@@ -28,6 +29,7 @@ mod growth;
 mod jobs;
 mod kafka;
 mod operation;
+mod outbox;
 pub mod rare_paths;
 mod rules;
 pub mod scale;

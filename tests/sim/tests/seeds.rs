@@ -63,6 +63,7 @@ fn tables_equal_their_oracle_while_compactors_are_killed() {
 fn s36_keys_keep_their_order_while_a_topic_grows() {
     let totals = pass(SeedRange::Growth, 0..1);
     assert!(totals.counts["growth.sent"] > 0, "{totals}");
+    assert!(totals.counts["growth.relayed"] > 0, "{totals}");
 }
 
 #[test]

@@ -16,7 +16,8 @@ pub(crate) const UPKEEP: &str = "upkeep";
 
 /// Whether the history lacks the topic: it is [`UPKEEP`], or belongs to the caller of a [`Driver`](crate::Driver), or to its mirror.
 pub(crate) fn is_foreign(topic: &str) -> bool {
-    topic == UPKEEP || topic.starts_with("feature.") || topic.starts_with("qute-mirror.")
+    let prefixes = ["feature.", "outbox.", "qute-mirror."];
+    topic == UPKEEP || prefixes.iter().any(|it| topic.starts_with(it))
 }
 
 /// The error with which handlers give a record up.

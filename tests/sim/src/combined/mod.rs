@@ -1,7 +1,7 @@
 //! All features at once under the whole fault model, and then recovery commands in a random sequence.
 //!
 //! ```text
-//! the programs start -> a general plan with all its checkers runs beside them, their topic grows, and others are created -> verdict
+//! the programs start -> a general plan with all its checkers and an outbox run beside them, their topic grows, and others are created -> verdict
 //! for each recovery:    the loss and the command, with some programs frozen -> faults -> new records -> mostly a verdict
 //! the ending:           two agents, one or none are left
 //! ```
@@ -47,6 +47,7 @@ use crate::archives::Store;
 use crate::cluster::{Deployed, Machine};
 use crate::jobs::{one_of, up_to};
 use crate::operation::Notices;
+use crate::outbox::Outbox;
 use crate::world::{Host, Process, World};
 use agents::Settings;
 use ledger::Ledger;
@@ -165,10 +166,13 @@ impl Run {
         self.create_topics().await?;
         self.start_programs().await?;
         self.await_writes(1).await?;
+        let hosts = [(); 2].map(|()| self.cluster.new_program_host());
+        let outbox = Outbox::start(self.client_config()?, hosts).await?;
         let length = self.driver.plan().duration;
         let (violations, ..) = tokio::try_join!(
             self.driver.run_plan(),
             self.grow().boxed_local(),
+            outbox.work(length).boxed_local(),
             self.create_new_topics().boxed_local(),
             self.trim_amid_faults(length).boxed_local(),
             self.disturb(length).map(anyhow::Ok),
@@ -178,6 +182,9 @@ impl Run {
             return Ok(violations);
         }
         self.driver.settle().await?;
+        let relayed = outbox.judge().boxed_local().await;
+        let relayed = relayed.map_err(|error| Violation::new("outbox", format!("{error:#}")))?;
+        self.note(&format!("the outbox has relayed {relayed} records"));
         self.trim_for_the_last_time().boxed_local().await?;
         self.judge().await?;
         for (number, &recovery) in recoveries.iter().enumerate() {
