@@ -54,6 +54,11 @@ impl Recent {
             self.full.notify_one();
         }
     }
+
+    /// Has the next round join the account's records.
+    fn revisit(&self, account: &Account) {
+        self.offsets.lock().entry(account.clone()).or_default();
+    }
 }
 
 pub(super) async fn cluster_of(client: &Client) -> Result<Vec<u8>> {
@@ -218,6 +223,7 @@ impl<P: Pool> Pruner<P> {
                     .for_each(|offset| self.worker.recent.note(account.clone(), offset));
             }
             Step::Compare(..) => self.owed.push(step),
+            Step::Join(account) => self.worker.recent.revisit(&account),
             // The worker may have no rights on the topics of other groups.
             Step::Expire(account, _) if account.group != self.worker.group => return,
             _ => {}
@@ -247,6 +253,11 @@ impl<P: Pool> Pruner<P> {
                 Ok(Vec::new())
             }
             Step::Compare(account, end) => compare(sql, client, account, *end).await,
+            // The other pruner may have read its records before these were committed.
+            Step::Join(account) if !account.try_lock(sql).await? => {
+                self.worker.recent.revisit(account);
+                Ok(Vec::new())
+            }
             Step::Join(account) => join(sql, client, account).await,
             Step::Close(account, from, ranges) => close(sql, client, account, *from, *ranges).await,
             Step::Survey => survey(sql, client, group).await,
@@ -317,10 +328,8 @@ async fn write(
     }
 }
 
+/// The caller has locked the account.
 async fn join(sql: &mut dyn Sql, client: &Client, account: &Account) -> Result<Vec<Step>> {
-    if !account.try_lock(sql).await? {
-        return Ok(Vec::new());
-    }
     let spans = account.records_and_neighbours(sql).await?;
     let has_more = spans
         .iter()
