@@ -47,6 +47,9 @@ const BY_INDEX: &str =
 /// S41: a batch is durable before it is sent.
 const DURABLY: &str = "SELECT 'setting', set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off';";
 
+/// Behind a pooler, a failover need not break the connection. The new server can have the same token, and other rows under the same ids.
+const SERVER: &str = "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint";
+
 const WRITERS: &str = "
     SELECT 'writer', CASE WHEN pid IS NOT NULL THEN virtualtransaction END FROM pg_locks
     WHERE relation = 'qute_outbox'::regclass AND mode = 'RowExclusiveLock'
@@ -70,6 +73,8 @@ pub(super) struct Tables {
     holder: i64,
     /// The key that this relay has last given to the lease.
     token: i64,
+    /// The server on which it has taken the lease.
+    server: i64,
     /// The key of each lane's row.
     versions: BTreeMap<i64, i64>,
     floor: Floor,
@@ -83,6 +88,7 @@ impl Tables {
             timeout: CALL_TIMEOUT,
             holder: random(),
             token: 0,
+            server: 0,
             versions: BTreeMap::new(),
             floor: Floor::new(Instant::now()),
         }
@@ -128,7 +134,7 @@ impl Tables {
             UPDATE qute_outbox SET lane = {NEW}
             WHERE (lane < {NEW} OR lane > {NEW}) AND lane NOT IN (SELECT id FROM qute_outbox_lanes) AND {held};
             COMMIT;
-            SELECT 'lease', layout, token, outbox_id, current_database() FROM qute_outbox_relay;
+            SELECT 'lease', layout, token, outbox_id, current_database(), {SERVER} FROM qute_outbox_relay;
             SELECT 'lane', version, id, topic, topic_id, partitions, partitioner, partition, writer, mark, batch_mark,
                 array_to_string(batch, ',')
             FROM qute_outbox_lanes WHERE {held}",
@@ -155,6 +161,7 @@ impl Tables {
             lanes: Vec::new(),
         };
         self.token = token;
+        self.server = lease.number()?;
         self.floor = Floor::new(Instant::now());
         self.versions.clear();
         for mut row in rows.remove("lane").unwrap_or_default() {
@@ -202,8 +209,8 @@ impl Tables {
         let mut script = format!(
             "{BY_INDEX} {DURABLY}
             UPDATE qute_outbox_relay SET token = {token}, lease_until = {until}
-            WHERE token = {} AND layout = {LAYOUT} RETURNING 'lease';",
-            self.token
+            WHERE token = {} AND layout = {LAYOUT} AND {SERVER} = {} RETURNING 'lease';",
+            self.token, self.server
         );
         change_rows(&mut script, changes, &held);
         self.change_lanes(&mut script, changes, &held);

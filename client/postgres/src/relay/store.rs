@@ -28,7 +28,8 @@ pub trait Store: Send {
     /// The committed rows of each range, in the order of their ids.
     fn read<'a>(&'a mut self, ranges: &'a [Range]) -> BoxFuture<'a, Result<Vec<Row>>>;
 
-    /// Renews the lease and makes all the changes, durably. `false`: another relay has taken over, and nothing is changed.
+    /// Renews the lease and makes all the changes, durably. `false`: another relay or another server has taken over, and nothing
+    /// is changed.
     fn write<'a>(&'a mut self, changes: &'a Changes) -> BoxFuture<'a, Result<bool>>;
 
     /// The topics that have rows set aside.

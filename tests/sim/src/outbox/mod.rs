@@ -155,7 +155,7 @@ impl Outbox {
             return;
         }
         sleep(length / 3).await;
-        let backup = self.database.lock().tables.clone();
+        let mut backup = self.database.lock().tables.clone();
         let kept = self.orders.lock().clone();
         sleep(up_to(4000)).await;
         tracing::info!("the database of the outbox is restored");
@@ -171,6 +171,7 @@ impl Outbox {
         for row in backup.rows.values() {
             orders[number_of(row)].may_repeat = true;
         }
+        backup.token = 0;
         self.database.lock().tables = backup;
         *self.restored_at.lock() = Some(Instant::now());
     }

@@ -21,7 +21,8 @@ pub(super) struct Tables {
     pub(super) rows: BTreeMap<(i64, i64), Row>,
     pub(super) refused: Vec<(Row, String)>,
     lanes: BTreeMap<i64, Lane>,
-    token: u64,
+    /// A new server refuses the writes of all who have taken the lease before.
+    pub(super) token: u64,
     lease: Option<(u64, Instant)>,
 }
 
