@@ -83,7 +83,7 @@ impl Shop {
         let pool = (pool.connect_with(options.options([("search_path", "qute_bench")]))).await?;
         let tables = "CREATE SCHEMA qute_bench; CREATE TABLE orders (id bigint PRIMARY KEY, customer text NOT NULL)";
         sqlx::raw_sql(tables).execute(&pool).await?;
-        outbox::create_tables(&pool).await?;
+        qute_postgres::create_tables(&pool).await?;
         let client = Client::connect(bootstrap).await?;
         Ok(Self {
             outbox: Outbox::open(&client, &pool).await?,
