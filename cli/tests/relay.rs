@@ -67,7 +67,7 @@ async fn relay_sends_rows_and_doctor_misses_it_until_it_is_forgotten() -> Result
 
     let (_, schema) = run(&mut qute(&cluster, &["relay", "--print-schema"])).await?;
     let rows =
-        "INSERT INTO qute_outbox (topic, value) VALUES ('ordres', 'lost'), ('orders', 'tea')";
+        "INSERT INTO qute_outbox (topic, value) VALUES ('ordres!', 'lost'), ('orders', 'tea')";
     let fill = sqlx::raw_sql(AssertSqlSafe(schema + rows));
     fill.execute(&PgPool::connect(&url).await?).await?;
     let relay = qute(&cluster, &["relay"])
@@ -129,6 +129,11 @@ async fn errors_name_their_cause_and_never_the_password() -> Result<()> {
         ),
         (
             format!("postgres://shop:s3cret/x@{address}/shop"),
+            2,
+            "not valid",
+        ),
+        (
+            format!("postgres://{address}#s3cret@{address}/shop"),
             2,
             "not valid",
         ),

@@ -48,10 +48,13 @@ fn parse(url: &str) -> Result<PgConnectOptions, CommandError> {
         std::io::sink()
     });
     let parsed = tracing::subscriber::with_default(silent.finish(), || url.parse().ok());
-    // Such a name is the rest of a password that has a slash.
-    let is_whole = |it: &PgConnectOptions| !it.get_database().is_some_and(|it| it.contains('@'));
-    let has_scheme = url.starts_with("postgres://") || url.starts_with("postgresql://");
-    let options = parsed.filter(|it| has_scheme && is_whole(it));
+    let rest = (url.strip_prefix("postgres://")).or_else(|| url.strip_prefix("postgresql://"));
+    // A password with one of these characters would be taken for the port or the name, which errors print.
+    let is_cut = |it: &str| {
+        it.split_once(['/', '?', '#'])
+            .is_some_and(|(_, tail)| tail.contains('@'))
+    };
+    let options: Option<PgConnectOptions> = parsed.filter(|_| rest.is_some_and(|it| !is_cut(it)));
     let options = options.ok_or_else(|| {
         CommandError::usage("the database's URL is not valid").hint(
             "write postgres://USER:PASSWORD@HOST:PORT/NAME?sslmode=verify-full, with % escapes for special characters",

@@ -24,6 +24,8 @@
 mod floor;
 mod store;
 
+use std::time::Duration;
+
 use qute_client::{Client, Record, raw};
 
 use crate::driver::{Database, Parameter, Transaction};
@@ -88,7 +90,8 @@ impl Outbox {
 /// Sends the rows of the outbox until `stop` resolves or the client is closed. Run any number of relays: one is active, and
 /// another one takes over at once when it stops, or within seconds when it dies. Each keeps one connection of its own.
 ///
-/// An outage of PostgreSQL or Qute only delays the rows. A row that Qute refuses moves to the table `qute_outbox_refused`.
+/// An outage of PostgreSQL or Qute only delays the rows. A row that Qute refuses moves to the table `qute_outbox_refused`. So do
+/// the rows of a topic that has been missing or denied for a minute.
 ///
 /// # Errors
 /// Only at the start: [`Error::Setup`] names a missing table or right, and [`Error::Database`] a refused login.
@@ -100,6 +103,17 @@ pub async fn relay(
     database: impl Database,
     stop: impl Future<Output = ()>,
 ) -> Result<(), Error> {
+    relay_with_grace(client, database, Duration::from_mins(1), stop).await
+}
+
+/// [`relay`] with another wait for a missing or denied topic, for tests. It is no part of the stable interface.
+#[doc(hidden)]
+pub async fn relay_with_grace(
+    client: &Client,
+    database: impl Database,
+    grace: Duration,
+    stop: impl Future<Output = ()>,
+) -> Result<(), Error> {
     let mut store = store::Tables::new(Box::new(database));
-    crate::relay::run(client, &mut store, stop).await
+    crate::relay::run(client, &mut store, grace, stop).await
 }

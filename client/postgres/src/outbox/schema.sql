@@ -7,6 +7,7 @@ CREATE TABLE IF NOT EXISTS qute_outbox (
     headers bytea[], -- name, value, name, value, and so on
     partition integer,
     timestamp_ms bigint DEFAULT floor(extract(epoch FROM clock_timestamp()) * 1000),
+    inserted_at timestamptz NOT NULL DEFAULT clock_timestamp(),
     lane bigint NOT NULL DEFAULT 0,
     PRIMARY KEY (lane, id)
 ) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_cost_delay = 0);
@@ -44,7 +45,9 @@ CREATE TABLE IF NOT EXISTS qute_outbox_relay (
     token bigint PRIMARY KEY DEFAULT 0,
     layout integer NOT NULL DEFAULT 1,
     outbox_id bigint NOT NULL DEFAULT floor(random() * 9e15),
+    history text, -- the server's system identifier and timeline
     holder bigint NOT NULL DEFAULT 0,
+    lease_from timestamptz NOT NULL DEFAULT '-infinity',
     lease_until timestamptz NOT NULL DEFAULT '-infinity'
 ) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_cost_delay = 0);
 

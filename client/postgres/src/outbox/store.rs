@@ -13,6 +13,7 @@ use qute_env::random::random;
 use qute_proto::ids::ProducerId;
 use qute_proto::partition::Partitioner;
 use tokio::time::{Instant, timeout};
+use tracing::warn;
 
 use super::REMEDY;
 use super::floor::Floor;
@@ -27,17 +28,20 @@ use crate::tables;
 /// The layout of the tables that this release knows.
 const LAYOUT: i64 = 1;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-/// After so long, a connection counts as dead. The limit doubles each time, in case that the statement is only slow.
+/// After so long, a connection counts as dead. The limit is at least twice the slowest call, in case that the statement is only slow.
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(600);
-/// The SQLSTATE of a statement that has timed out.
-const QUERY_CANCELED: &str = "57014";
+/// The SQLSTATE of a statement that has waited too long for a lock.
+const LOCK_NOT_AVAILABLE: &str = "55P03";
 
 const RIGHTS: [(&str, &[&str]); 4] = [
     ("qute_outbox", &["SELECT", "UPDATE", "DELETE"]),
     ("qute_outbox_refused", &["SELECT", "INSERT"]),
     ("qute_outbox_lanes", &["SELECT", "INSERT", "DELETE"]),
-    ("qute_outbox_relay", &["SELECT", "INSERT", "UPDATE"]),
+    (
+        "qute_outbox_relay",
+        &["SELECT", "INSERT", "UPDATE", "DELETE"],
+    ),
 ];
 
 /// The statistics of these tables are always out of date, so the planner gets no choice.
@@ -55,10 +59,28 @@ const WRITERS: &str = "
     WHERE relation = 'qute_outbox'::regclass AND mode = 'RowExclusiveLock'
         AND database = (SELECT oid FROM pg_database WHERE datname = current_database());";
 
-/// Restores the row of the lease, which a dump without data lacks.
-const FIRST_LEASE: &str = "
+/// A dump without data lacks the row of the lease, and one with only data adds a second one to that of the schema.
+const ONE_LEASE: &str = "
     LOCK qute_outbox_relay IN SHARE ROW EXCLUSIVE MODE;
-    INSERT INTO qute_outbox_relay (token) SELECT 0 WHERE NOT EXISTS (SELECT FROM qute_outbox_relay); COMMIT";
+    DELETE FROM qute_outbox_relay WHERE token = 0 AND EXISTS (SELECT FROM qute_outbox_relay WHERE token <> 0);
+    INSERT INTO qute_outbox_relay (token) SELECT 0 WHERE NOT EXISTS (SELECT FROM qute_outbox_relay);
+    SELECT token FROM qute_outbox_relay; COMMIT";
+
+/// The name of a WAL file begins with the timeline.
+const HISTORY: &str = "
+    SELECT history, system_identifier || '/' || left(pg_walfile_name(pg_current_wal_lsn()), 8)
+    FROM qute_outbox_relay, pg_control_system(); COMMIT";
+
+/// It looks at the first row of each lane, also of one that the relay does not know.
+const OVERDUE: &str = "
+    WITH RECURSIVE firsts AS (
+        (SELECT lane, topic, inserted_at FROM qute_outbox ORDER BY lane, id LIMIT 1)
+        UNION ALL SELECT later.* FROM firsts, LATERAL (
+            SELECT lane, topic, inserted_at FROM qute_outbox WHERE lane > firsts.lane ORDER BY lane, id LIMIT 1
+        ) later
+    )
+    SELECT DISTINCT encode(convert_to(left(topic, 250), getdatabaseencoding()), 'hex')
+    FROM firsts WHERE inserted_at < now() - interval '1 minute' LIMIT 100; COMMIT";
 
 const REFUSED: &str = "
     SELECT encode(convert_to(topic, getdatabaseencoding()), 'hex'), count(*), (array_agg(cause ORDER BY id DESC))[1]
@@ -68,7 +90,8 @@ const REFUSED: &str = "
 pub(super) struct Tables {
     database: Box<dyn Connect>,
     connection: Option<Box<dyn Sql>>,
-    timeout: Duration,
+    /// The length of the slowest call since the last write, and when it ended. The timeout and the lease make room for it.
+    slowest: (Duration, Instant),
     /// Names this relay in the lease.
     holder: i64,
     /// The key that this relay has last given to the lease.
@@ -85,7 +108,7 @@ impl Tables {
         Self {
             database,
             connection: None,
-            timeout: CALL_TIMEOUT,
+            slowest: (Duration::ZERO, Instant::now()),
             holder: random(),
             token: 0,
             server: 0,
@@ -96,9 +119,10 @@ impl Tables {
 
     /// Begins a transaction, which the script has to commit. Any failure ends the connection.
     async fn run(&mut self, script: &str) -> Result<Vec<driver::Row>> {
-        let limit = self.timeout;
+        let limit = (self.slowest.0 * 2).clamp(CALL_TIMEOUT, CALL_TIMEOUT_MAX);
+        // Without `row_security`, a policy makes a statement fail, and does not hide rows from it.
         let script = format!(
-            "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = {}; {script}",
+            "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = {}; SET LOCAL row_security = off; {script}",
             limit.as_millis()
         );
         let mut sql = match self.connection.take() {
@@ -109,28 +133,59 @@ impl Tables {
                 connecting.await.map_err(late)??
             }
         };
-        let failure = match timeout(limit, sql.script_rows(&script)).await {
-            Ok(Ok(rows)) => {
-                self.connection = Some(sql);
-                return Ok(rows);
+        let began = Instant::now();
+        let answer = timeout(limit, sql.script_rows(&script)).await;
+        self.slowest = (self.slowest).max((began.elapsed().min(limit), Instant::now()));
+        let rows = answer.map_err(|_| Error::database(format!("no answer within {limit:?}")))??;
+        self.connection = Some(sql);
+        Ok(rows)
+    }
+
+    /// Sets the times of the lease. If it did not cover a slow call, two relays would take it from each other for ever.
+    fn lease_times(&self) -> String {
+        let length = (LEASE + self.slowest.0 * 2).as_millis();
+        format!(
+            "lease_from = clock_timestamp(), lease_until = clock_timestamp() + interval '{length} ms'"
+        )
+    }
+
+    /// Marks do not show each restore, since a row can take another route afterwards.
+    async fn check_history(&mut self) -> Result<()> {
+        let rows = match self.run(HISTORY).await {
+            // Some hosted servers withhold these functions.
+            Err(error) if matches!(error.code(), Some("42501" | "42883" | "0A000" | "55000")) => {
+                return Ok(());
             }
-            Ok(Err(error)) if error.code() == Some(QUERY_CANCELED) => error,
-            Ok(Err(error)) => return Err(error),
-            Err(_) => Error::database(format!("no answer within {limit:?}")),
+            rows => rows?,
         };
-        self.timeout = (limit * 2).min(CALL_TIMEOUT_MAX);
-        Err(failure)
+        for mut row in rows {
+            let (before, now) = (row.take::<Option<String>>()?, row.take::<String>()?);
+            if before.as_ref() == Some(&now) {
+                continue;
+            }
+            if before.is_some() {
+                warn!(
+                    "the database has another server or timeline, as after a restore or a failover: if it has lost commits, rows that it has again may be stored twice"
+                );
+            }
+            let now = literal(&now);
+            self.run(&format!(
+                "UPDATE qute_outbox_relay SET history = {now}; COMMIT"
+            ))
+            .await?;
+        }
+        Ok(())
     }
 
     async fn take_lease(&mut self) -> Result<Option<State>> {
         let (holder, token, lease_ms) = (self.holder, random::<i64>(), LEASE.as_millis());
         let held = held(token);
-        // A lease that ends too late was given by a clock that has been set back since.
+        // A lease that has not begun was given by a clock that has been set back since.
         let script = format!(
             "{DURABLY}
-            UPDATE qute_outbox_relay SET token = {token}, holder = {holder}, lease_until = {}
-            WHERE layout = {LAYOUT} AND (holder = {holder}
-                OR lease_until NOT BETWEEN clock_timestamp() AND clock_timestamp() + interval '{lease_ms} ms' * 2);
+            UPDATE qute_outbox_relay SET token = {token}, holder = {holder}, {}
+            WHERE layout = {LAYOUT} AND (SELECT count(*) FROM qute_outbox_relay) = 1 AND (holder = {holder}
+                OR clock_timestamp() NOT BETWEEN lease_from - interval '{lease_ms} ms' AND lease_until);
             UPDATE qute_outbox SET lane = {NEW}
             WHERE (lane < {NEW} OR lane > {NEW}) AND lane NOT IN (SELECT id FROM qute_outbox_lanes) AND {held};
             COMMIT;
@@ -138,12 +193,16 @@ impl Tables {
             SELECT 'lane', version, id, topic, topic_id, partitions, partitioner, partition, writer, mark, batch_mark,
                 array_to_string(batch, ',')
             FROM qute_outbox_lanes WHERE {held}",
-            lease_end(),
+            self.lease_times(),
         );
         let mut rows = by_tag(self.run(&script).await?)?;
-        let Some(mut lease) = rows.remove("lease").and_then(|mut it| it.pop()) else {
-            self.run(FIRST_LEASE).await?;
-            return Ok(None);
+        let Ok([mut lease]) = <[_; 1]>::try_from(rows.remove("lease").unwrap_or_default()) else {
+            return match self.run(ONE_LEASE).await?.len() {
+                1 => Ok(None),
+                count => Err(Error::Setup(format!(
+                    "the table qute_outbox_relay has {count} rows, as after loading several dumps: delete all but one"
+                ))),
+            };
         };
         let layout: i64 = lease.number()?;
         if layout != LAYOUT {
@@ -152,7 +211,9 @@ impl Tables {
             )));
         }
         if lease.number::<i64>()? != token {
-            self.timeout = CALL_TIMEOUT;
+            if self.slowest.1.elapsed() > self.slowest.0 * 10 {
+                self.slowest.0 = Duration::ZERO;
+            }
             return Ok(None);
         }
         let mut state = State {
@@ -170,6 +231,7 @@ impl Tables {
             self.versions.insert(lane.id, version);
             state.lanes.push(lane);
         }
+        self.check_history().await?;
         Ok(Some(state))
     }
 
@@ -202,22 +264,34 @@ impl Tables {
     async fn change(&mut self, changes: &Changes) -> Result<bool> {
         let token = random::<i64>();
         let held = held(token);
-        let until = match changes.ends_lease {
-            true => "'-infinity'".to_owned(),
-            false => lease_end(),
+        let times = match changes.ends_lease {
+            true => "lease_until = '-infinity'".to_owned(),
+            false => self.lease_times(),
         };
         let mut script = format!(
             "{BY_INDEX} {DURABLY}
-            UPDATE qute_outbox_relay SET token = {token}, lease_until = {until}
-            WHERE token = {} AND layout = {LAYOUT} AND {SERVER} = {} RETURNING 'lease';",
+            UPDATE qute_outbox_relay SET token = {token}, {times}
+            WHERE token = {} AND layout = {LAYOUT} AND {SERVER} = {} RETURNING 'lease';
+            SET LOCAL lock_timeout = '1s';",
             self.token, self.server
         );
         change_rows(&mut script, changes, &held);
         self.change_lanes(&mut script, changes, &held);
-        let rows = by_tag(self.run(&(script + "COMMIT")).await?)?;
+        let began = Instant::now();
+        let rows = match self.run(&(script + "COMMIT")).await {
+            Err(error) if error.code() == Some(LOCK_NOT_AVAILABLE) => {
+                return Err(Error::database(format!(
+                    "another transaction has locked a row or a table of the outbox, and nothing is sent until it ends: {error}"
+                )));
+            }
+            rows => by_tag(rows?)?,
+        };
         self.token = token;
-        self.timeout = CALL_TIMEOUT;
-        Ok(rows.contains_key("lease"))
+        let is_held = rows.contains_key("lease");
+        if is_held {
+            self.slowest = (began.elapsed(), Instant::now());
+        }
+        Ok(is_held)
     }
 
     fn change_lanes(&mut self, script: &mut String, changes: &Changes, held: &str) {
@@ -277,6 +351,14 @@ impl Store for Tables {
     fn refused(&mut self) -> BoxFuture<'_, Result<Vec<Refused>>> {
         Box::pin(self.count_refused())
     }
+
+    fn overdue(&mut self) -> BoxFuture<'_, Result<Vec<String>>> {
+        Box::pin(async {
+            let rows = self.run(&format!("{BY_INDEX} {OVERDUE}")).await?;
+            let topics = rows.into_iter().map(|mut it| text(&it.take::<String>()?));
+            topics.collect()
+        })
+    }
 }
 
 async fn connect(database: &dyn Connect) -> Result<Box<dyn Sql>> {
@@ -290,10 +372,6 @@ async fn connect(database: &dyn Connect) -> Result<Box<dyn Sql>> {
 /// The condition that this transaction has renewed the lease.
 fn held(token: i64) -> String {
     format!("EXISTS (SELECT FROM qute_outbox_relay WHERE token = {token})")
-}
-
-fn lease_end() -> String {
-    format!("clock_timestamp() + interval '{} ms'", LEASE.as_millis())
 }
 
 fn select(range: &Range, from: i64) -> String {
@@ -312,7 +390,8 @@ fn select(range: &Range, from: i64) -> String {
         FROM (
             SELECT *, sum(size) OVER (ORDER BY id ROWS UNBOUNDED PRECEDING) - size AS before FROM (
                 SELECT *, 64::bigint + coalesce(octet_length(key), 0) + coalesce(octet_length(value), 0)
-                    + (SELECT coalesce(sum(8 + coalesce(octet_length(part), 0)), 0) FROM unnest(headers) part) AS size
+                    + CASE WHEN cardinality(headers) > {ROW_BYTES_MAX} / 8 THEN 8::bigint * cardinality(headers)
+                    ELSE (SELECT coalesce(sum(8 + coalesce(octet_length(part), 0)), 0) FROM unnest(headers) part) END AS size
                 FROM qute_outbox WHERE {condition} ORDER BY id LIMIT {rows}
             ) sized
         ) summed WHERE before < {bytes} ORDER BY id;"

@@ -20,6 +20,9 @@ use crate::error::{Error, Result};
 /// The rows in memory, apart from one page of new ones. Lanes that have failed get only half of it.
 const MEMORY_BYTES: usize = 64 << 20;
 const NEW_PAGE_BYTES: usize = 4 << 20;
+const LOOKUPS_MAX: usize = 64;
+/// With more unknown topics, new rows wait in the table. A bug can give each row a topic of its own.
+const UNKNOWN_TOPICS_MAX: usize = 10_000;
 /// The pause between two polls is a tenth of the time for which they have found nothing, within these bounds.
 const POLL_PAUSE_MIN: Duration = Duration::from_millis(4);
 const POLL_PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -43,7 +46,9 @@ pub(super) struct Active<'a> {
     calls: JoinSet<Done>,
     /// Of the attempts in flight.
     sending_bytes: usize,
-    /// By topic, for the next write.
+    /// The lookups in flight.
+    lookups: usize,
+    /// By topic and partition, for the next write.
     lane_warnings: Vec<(Arc<str>, u32, &'static str)>,
     warnings: Warnings,
     /// Rows were set aside since this was last cleared.
@@ -59,11 +64,12 @@ pub(super) struct Active<'a> {
 }
 
 impl<'a> Active<'a> {
-    pub(super) fn new(client: &'a Client, state: State) -> Self {
+    pub(super) fn new(client: &'a Client, state: State, grace: Duration) -> Self {
         let now = Instant::now();
         let plan = Plan {
             changes: Changes::default(),
             outbox_id: state.id,
+            grace,
             last_lane_id: state.lanes.iter().map(|it| it.id).fold(NEW, i64::max),
             has_room: true,
             delay_warning: None,
@@ -80,6 +86,7 @@ impl<'a> Active<'a> {
             plan,
             calls: JoinSet::new(),
             sending_bytes: 0,
+            lookups: 0,
             lane_warnings: Vec::new(),
             warnings: Warnings::default(),
             has_refused: false,
@@ -199,13 +206,15 @@ impl<'a> Active<'a> {
                 ranges.push(range);
             }
         }
-        ranges.push(Range {
-            lane: NEW,
-            from: i64::MIN,
-            only: None,
-            rows: PAGE_ROWS.get(),
-            bytes: NEW_PAGE_BYTES,
-        });
+        if self.topics.values().filter(|it| it.is_unknown()).count() < UNKNOWN_TOPICS_MAX {
+            ranges.push(Range {
+                lane: NEW,
+                from: i64::MIN,
+                only: None,
+                rows: PAGE_ROWS.get(),
+                bytes: NEW_PAGE_BYTES,
+            });
+        }
         (names, ranges)
     }
 
@@ -244,15 +253,21 @@ impl<'a> Active<'a> {
 
     /// Begins the lookups that are due, and returns the attempts.
     fn finish_topics(&mut self) -> Vec<Attempt> {
+        let topics = self.topics.iter_mut();
+        let mut due =
+            Vec::from_iter(topics.filter_map(|(name, it)| Some((it.lookup_due()?, name, it))));
+        due.sort_by_key(|(at, ..)| *at);
+        for (_, name, topic) in due.into_iter().take(LOOKUPS_MAX - self.lookups) {
+            topic.begin_lookup();
+            self.lookups += 1;
+            let (client, name) = (self.client.clone(), Arc::clone(name));
+            spawn_in(&mut self.calls, async move {
+                let result = look_up(&client, &name).await;
+                Done::Lookup(name, result)
+            });
+        }
         let mut attempts = Vec::new();
-        for (name, topic) in &mut self.topics {
-            if topic.begin_lookup() {
-                let (client, name) = (self.client.clone(), Arc::clone(name));
-                spawn_in(&mut self.calls, async move {
-                    let result = look_up(&client, &name).await;
-                    Done::Lookup(name, result)
-                });
-            }
+        for topic in self.topics.values_mut() {
             attempts.extend(topic.finish(&mut self.plan.changes));
         }
         self.topics.retain(|_, topic| !topic.is_empty());
@@ -261,12 +276,17 @@ impl<'a> Active<'a> {
 
     async fn write(&mut self, store: &mut dyn Store) -> Result<bool> {
         let changes = std::mem::take(&mut self.plan.changes);
-        self.written_at = Instant::now();
-        if !store.write(&changes).await? {
+        // A deposed relay meets the marks of its successor, so the lease is proved first. The changes erase the evidence, so they
+        // come after the warning.
+        if !self.lane_warnings.is_empty() && !store.write(&Changes::default()).await? {
             return Ok(false);
         }
         for (topic, partition, warning) in self.lane_warnings.drain(..) {
             warn!(topic = &*topic, partition, "{warning}");
+        }
+        self.written_at = Instant::now();
+        if !store.write(&changes).await? {
+            return Ok(false);
         }
         if let Some((topic, warning)) = self.plan.delay_warning.take()
             && self.warnings.is_due("delay")
@@ -306,8 +326,9 @@ impl<'a> Active<'a> {
                 return Ok(());
             }
             Done::Lookup(name, result) => {
+                self.lookups -= 1;
                 if let Some(topic) = self.topics.get_mut(&name) {
-                    topic.end_lookup(result);
+                    topic.end_lookup(result, self.plan.grace);
                 }
                 name
             }
@@ -316,8 +337,9 @@ impl<'a> Active<'a> {
                 self.has_answers |= matches!(outcome, Outcome::Mark(_));
                 let topic = self.topics.get_mut(&attempt.topic);
                 let lane = topic.and_then(|it| it.lanes.get_mut(&attempt.lane));
-                let changes = &mut self.plan.changes;
-                let warning = lane.and_then(|it| it.end_attempt(outcome, may_be_stored, changes));
+                let (grace, changes) = (self.plan.grace, &mut self.plan.changes);
+                let warning =
+                    lane.and_then(|it| it.end_attempt(outcome, may_be_stored, grace, changes));
                 let partition = attempt.route.partition;
                 let warning = warning.map(|it| (Arc::clone(&attempt.topic), partition, it));
                 self.lane_warnings.extend(warning);

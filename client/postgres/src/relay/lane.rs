@@ -51,6 +51,8 @@ pub(super) struct Lane {
     may_be_stored: bool,
     /// Why the last attempt has failed.
     pub(super) failure: Option<String>,
+    /// All attempts have been denied since then.
+    denied_since: Option<Instant>,
     /// It does nothing before. Of the lanes that are due, the earliest is served first.
     pub(super) due_at: Instant,
 }
@@ -73,6 +75,7 @@ impl Lane {
             is_sending: false,
             may_be_stored: false,
             failure: None,
+            denied_since: None,
             due_at: Instant::now(),
         }
     }
@@ -123,6 +126,9 @@ impl Lane {
     /// The attempt for the loaded rows. It may begin only once the changes are written.
     pub(super) fn begin_attempt(&mut self, changes: &mut Changes) -> Option<Attempt> {
         let Loaded { mut rows, bytes } = std::mem::take(&mut self.loaded);
+        if rows.is_empty() && !self.has_rows() {
+            self.denied_since = None;
+        }
         let route = self.stored.route.filter(|_| !rows.is_empty())?;
         rows.sort_by_key(|(id, _)| *id);
         let (ids, records): (Vec<_>, Vec<_>) = rows.into_iter().unzip();
@@ -165,11 +171,12 @@ impl Lane {
         mark
     }
 
-    /// Takes the outcome of an attempt. Returns a warning, which is true only if the changes can still be written.
+    /// Takes the outcome of an attempt. Returns a warning, which is true only if this relay still has the lease.
     pub(super) fn end_attempt(
         &mut self,
         outcome: Outcome,
         may_be_stored: bool,
+        grace: Duration,
         changes: &mut Changes,
     ) -> Option<&'static str> {
         self.is_sending = false;
@@ -177,6 +184,21 @@ impl Lane {
         self.failure = None;
         let mut batch = self.stored.batch.take()?;
         let mut warning = None;
+        let denied_since = self.denied_since.take();
+        let outcome = match outcome {
+            Outcome::Denied(cause) => {
+                let since = self
+                    .denied_since
+                    .insert(denied_since.unwrap_or_else(Instant::now));
+                match since.elapsed() < grace {
+                    true => Outcome::Denied(cause),
+                    false => {
+                        Outcome::Refused(batch.ids.iter().map(|id| (*id, cause.clone())).collect())
+                    }
+                }
+            }
+            outcome => outcome,
+        };
         match outcome {
             Outcome::Mark(mark) if mark == batch.mark => {
                 let sent = changes.sent.entry(self.stored.id).or_default();
@@ -214,8 +236,11 @@ impl Lane {
                 // The other rows keep the mark, so they are stored once even if the whole batch is stored.
                 self.stored.batch = Some(batch);
                 self.end_empty_batch();
+                if !self.has_rows() {
+                    self.denied_since = None;
+                }
             }
-            Outcome::Failed(cause) => {
+            Outcome::Denied(cause) | Outcome::Failed(cause) => {
                 self.stored.batch = Some(batch);
                 self.failure = Some(cause);
                 self.due_at = Instant::now() + RETRY_PAUSE;

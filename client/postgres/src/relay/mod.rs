@@ -33,7 +33,7 @@ use tracing::{info, warn};
 
 use self::active::Active;
 use self::report::Task;
-use self::store::{State, Store};
+use self::store::Store;
 use crate::error::{Error, Result};
 
 /// How often a relay asks for the lease.
@@ -43,19 +43,23 @@ const YIELD_PAUSE: Duration = Duration::from_secs(1);
 /// How long a stopping relay waits for its batches, and how long it takes at most.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+/// The search for overdue rows passes all deleted ones that an old snapshot keeps. So it pauses for so many times its length.
+const OVERDUE_PAUSES: u32 = 100;
+const OVERDUE_PAUSE_MAX: Duration = Duration::from_secs(60);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Relays until `stop` resolves or the client is closed.
+/// Relays until `stop` resolves or the client is closed. Rows are set aside once their topic has been missing or denied for `grace`.
 ///
 /// # Errors
 /// What the store refuses for good before it has answered once.
 pub async fn run(
     client: &Client,
     store: &mut dyn Store,
+    grace: Duration,
     stop: impl Future<Output = ()>,
 ) -> Result<()> {
     let (stopping, is_stopping) = watch::channel(false);
-    let mut work = serve(client, store, is_stopping);
+    let mut work = serve(client, store, grace, is_stopping);
     tokio::select! {
         biased;
         result = &mut work => return result,
@@ -69,6 +73,7 @@ pub async fn run(
 fn serve<'a>(
     client: &'a Client,
     store: &'a mut dyn Store,
+    grace: Duration,
     mut stop: watch::Receiver<bool>,
 ) -> BoxFuture<'a, Result<()>> {
     Box::pin(async move {
@@ -79,7 +84,7 @@ fn serve<'a>(
                 Ok(Some(state)) => {
                     has_started = true;
                     let task = task.insert(Task::new(client, &state));
-                    lead(client, store, state, task, &mut stop).await
+                    lead(Active::new(client, state, grace), store, task, &mut stop).await
                 }
                 Ok(None) => {
                     if task.take().is_some() || !has_started {
@@ -105,14 +110,13 @@ fn serve<'a>(
 
 /// Relays until the lease is lost or given up.
 async fn lead(
-    client: &Client,
+    mut active: Active<'_>,
     store: &mut dyn Store,
-    state: State,
     task: &Task,
     stop: &mut watch::Receiver<bool>,
 ) -> Result<()> {
     info!(task = task.name(), "this relay is active");
-    let mut active = Active::new(client, state);
+    let (mut overdue, mut search_at) = (Vec::new(), Instant::now());
     let mut reported_at: Option<Instant> = None;
     while !*stop.borrow() && !active.is_cut_off {
         if !active.round(store).await? {
@@ -122,7 +126,13 @@ async fn lead(
         let interval = report::INTERVAL / if active.has_refused { 10 } else { 1 };
         if reported_at.is_none_or(|it| it.elapsed() >= interval) {
             let refused = store.refused().await?;
-            task.succeeded(&active, refused);
+            let began = Instant::now();
+            if search_at <= began {
+                overdue = store.overdue().await?;
+                search_at =
+                    Instant::now() + (began.elapsed() * OVERDUE_PAUSES).min(OVERDUE_PAUSE_MAX);
+            }
+            task.succeeded(&active, &overdue, refused);
             if !std::mem::take(&mut active.has_refused) {
                 active.probe();
             }

@@ -57,11 +57,17 @@ impl Task {
         Kind::Relay.id(&self.template.name)
     }
 
-    pub(super) fn succeeded(&self, active: &Active<'_>, refused: Vec<Refused>) {
+    pub(super) fn succeeded(&self, active: &Active<'_>, overdue: &[String], refused: Vec<Refused>) {
         let mut causes = BTreeMap::<String, Vec<String>>::new();
         for (topic, cause) in active.failures() {
             let causes = causes.entry(topic.to_string()).or_default();
             causes.push(format!("rows wait: {cause}"));
+        }
+        for topic in overdue {
+            let causes = causes.entry(topic.escape_debug().to_string());
+            causes.or_insert_with(|| {
+                vec!["rows wait: some were inserted over a minute ago".to_owned()]
+            });
         }
         for Refused { topic, rows, cause } in refused {
             let causes = causes.entry(topic.escape_debug().to_string()).or_default();

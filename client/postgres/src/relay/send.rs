@@ -62,6 +62,8 @@ pub(super) enum Outcome {
     Outdated,
     /// These rows are refused, each with its cause. This attempt has not stored the others.
     Refused(Vec<(i64, String)>),
+    /// The relay may not write to this topic.
+    Denied(String),
     /// It has to be tried again.
     Failed(String),
 }
@@ -82,8 +84,9 @@ pub(super) struct Attempt {
 impl Attempt {
     /// Also says whether the batch may be stored although the outcome is no mark.
     pub(super) async fn run(&self, client: &Client) -> (Outcome, bool) {
+        let takes_all = |topic: &Topic| self.records.iter().all(|it| topic.check_size(it).is_ok());
         let topic = match Topic::cached(client, &self.topic).await {
-            Ok(topic) if self.fits(&topic) => topic,
+            Ok(topic) if self.fits(&topic) && takes_all(&topic) => topic,
             Ok(_) => return (self.explain(client, None).await, false),
             Err(error) => return (self.hindered(client, &error).await, false),
         };
@@ -112,10 +115,17 @@ impl Attempt {
         topic.id() == self.route.layout.topic_id && self.route.partition < topic.partitions()
     }
 
-    /// Asks the controller how the topic has changed. By an older view, a batch that is stored could be sent elsewhere too.
+    /// Asks the controller how the topic has changed. By an older view, a good row could be refused, and a batch that is stored
+    /// could be sent elsewhere too.
     async fn explain(&self, client: &Client, refusal: Option<&Error>) -> Outcome {
         let topic = match Topic::open(client, &self.topic).await {
             Ok(topic) if self.fits(&topic) => topic,
+            Ok(topic) if topic.id() == self.route.layout.topic_id && !self.route.is_in_layout() => {
+                let (partition, count) = (self.route.partition, topic.partitions());
+                let cause =
+                    format!("the topic has no partition {partition}, because it has only {count}");
+                return Outcome::Refused(self.ids.iter().map(|id| (*id, cause.clone())).collect());
+            }
             Ok(_) => return Outcome::Outdated,
             Err(error) => return self.hindered(client, &error).await,
         };
@@ -133,9 +143,7 @@ impl Attempt {
     async fn hindered(&self, client: &Client, error: &Error) -> Outcome {
         match Obstacle::of(client, error).await {
             Obstacle::Missing(_) => Outcome::Outdated,
-            Obstacle::Denied(cause) => {
-                Outcome::Refused(self.ids.iter().map(|id| (*id, cause.clone())).collect())
-            }
+            Obstacle::Denied(cause) => Outcome::Denied(cause),
             Obstacle::Outage(cause) => Outcome::Failed(cause),
         }
     }

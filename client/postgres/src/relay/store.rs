@@ -13,7 +13,7 @@ use qute_proto::partition::Partitioner;
 
 use crate::error::{Error, Result};
 
-/// For how long no other relay takes over after a write. Safety does not depend on it.
+/// For how long at least no other relay takes over after a write. Safety does not depend on it.
 pub const LEASE: Duration = Duration::from_secs(5);
 /// The lane of the rows that no relay has routed yet.
 pub const NEW: i64 = 0;
@@ -34,6 +34,9 @@ pub trait Store: Send {
 
     /// The topics that have rows set aside.
     fn refused(&mut self) -> BoxFuture<'_, Result<Vec<Refused>>>;
+
+    /// The topics that have rows which were inserted over a minute ago.
+    fn overdue(&mut self) -> BoxFuture<'_, Result<Vec<String>>>;
 }
 
 /// The error of a store that has not answered.
@@ -69,8 +72,14 @@ pub struct Layout {
 pub struct Route {
     /// The layout.
     pub layout: Layout,
-    /// The partition.
+    /// The partition. A row can name one that the layout lacks, and then the controller decides.
     pub partition: u32,
+}
+
+impl Route {
+    pub(super) fn is_in_layout(self) -> bool {
+        self.partition < self.layout.partitions
+    }
 }
 
 /// The rows of one route, which are sent in the order of their ids, one batch at a time.

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::lane::Lane;
 use super::send::{Attempt, Obstacle};
-use super::store::{self, Changes, Layout, Range, Route, Row};
+use super::store::{self, Batch, Changes, Layout, Range, Route, Row};
 
 /// A batch of several rows has no more.
 pub(super) const BATCH_BYTES: usize = 512 << 10;
@@ -31,6 +31,8 @@ pub(super) struct Plan {
     /// Not written yet.
     pub(super) changes: Changes,
     pub(super) outbox_id: u64,
+    /// For how long a topic has to be missing or denied before its rows are set aside.
+    pub(super) grace: Duration,
     pub(super) last_lane_id: i64,
     /// Memory allows further batches in this round.
     pub(super) has_room: bool,
@@ -84,6 +86,10 @@ impl View {
             layout: self.layout,
             partition,
         };
+        if !route.is_in_layout() {
+            return (self.outdated.iter())
+                .any(|old| old.is_none_or(|it| it.partition == partition));
+        }
         let ranges = self.topic.key_ranges();
         self.topic.partition(partition).awaits_barrier()
             || (self.outdated.iter()).any(|old| old.is_none_or(|it| shares_keys(it, route, ranges)))
@@ -98,7 +104,7 @@ fn shares_keys(old: Route, new: Route, ranges: &KeyRanges) -> bool {
     let source = |partition: &u32| Some(ranges.source_of(*partition)?.partition);
     let mut sources = std::iter::successors(Some(new.partition), source);
     let source = sources.find(|it| *it < old.layout.partitions);
-    !has_only_grown || source.is_none_or(|it| it == old.partition)
+    !has_only_grown || old.partition == new.partition || source.is_none_or(|it| it == old.partition)
 }
 
 pub(super) struct Topic {
@@ -108,6 +114,8 @@ pub(super) struct Topic {
     lookup: Lookup,
     /// Why the last lookup has failed.
     failure: Option<String>,
+    /// All lookups have found it missing or denied since then.
+    refused_since: Option<Instant>,
     highest_id: i64,
 }
 
@@ -119,6 +127,7 @@ impl Topic {
             view: None,
             lookup: Lookup::Due(Instant::now()),
             failure: None,
+            refused_since: None,
             highest_id: i64::MIN,
         }
     }
@@ -160,22 +169,30 @@ impl Topic {
             }
         });
         if self.view.is_some() {
-            self.failure = None;
+            (self.failure, self.refused_since) = (None, None);
         }
     }
 
-    /// Whether the topic has to be looked up now. If so, [`Self::end_lookup`] has to follow.
-    pub(super) fn begin_lookup(&mut self) -> bool {
-        let is_due = matches!(self.lookup, Lookup::Due(at) if at <= Instant::now());
-        let begins = is_due && self.view.is_none() && self.has_rows();
-        if begins {
-            let up_to = self.highest_id;
-            self.lookup = Lookup::Running { up_to };
-        }
-        begins
+    /// Whether rows wait for its first lookup to succeed.
+    pub(super) fn is_unknown(&self) -> bool {
+        self.lanes.values().any(|it| it.stored.route.is_none())
     }
 
-    pub(super) fn end_lookup(&mut self, result: Result<(), Obstacle>) {
+    /// Since when a lookup is due, if one is.
+    pub(super) fn lookup_due(&self) -> Option<Instant> {
+        let Lookup::Due(at) = self.lookup else {
+            return None;
+        };
+        (at <= Instant::now() && self.view.is_none() && self.has_rows()).then_some(at)
+    }
+
+    /// [`Self::end_lookup`] has to follow.
+    pub(super) fn begin_lookup(&mut self) {
+        let up_to = self.highest_id;
+        self.lookup = Lookup::Running { up_to };
+    }
+
+    pub(super) fn end_lookup(&mut self, result: Result<(), Obstacle>, grace: Duration) {
         let Lookup::Running { up_to } = self.lookup else {
             return;
         };
@@ -185,11 +202,14 @@ impl Topic {
             is_missing,
         };
         self.failure = None;
+        let is_refused = matches!(result, Err(Obstacle::Missing(_) | Obstacle::Denied(_)));
+        self.refused_since = is_refused.then(|| self.refused_since.unwrap_or_else(Instant::now));
+        let is_final = self.refused_since.is_some_and(|it| it.elapsed() >= grace);
         self.lookup = match result {
             Ok(()) => Lookup::Due(Instant::now() + LOOKUP_PAUSE),
-            Err(Obstacle::Missing(cause)) => refused(cause, true),
-            Err(Obstacle::Denied(cause)) => refused(cause, false),
-            Err(Obstacle::Outage(cause)) => {
+            Err(Obstacle::Missing(cause)) if is_final => refused(cause, true),
+            Err(Obstacle::Denied(cause)) if is_final => refused(cause, false),
+            Err(Obstacle::Missing(cause) | Obstacle::Denied(cause) | Obstacle::Outage(cause)) => {
                 self.failure = Some(cause);
                 Lookup::Due(Instant::now() + FAILED_LOOKUP_PAUSE)
             }
@@ -201,15 +221,16 @@ impl Topic {
         if !lane.is_due() {
             return None;
         }
-        let range = |from, only, rows| Range {
+        let range = |from, only, rows, bytes| Range {
             lane: lane.stored.id,
             from,
             only,
             rows,
-            bytes: BATCH_BYTES,
+            bytes,
         };
-        if let Some(batch) = &lane.stored.batch {
-            return Some(range(i64::MIN, Some(batch.ids.clone()), batch.ids.len()));
+        if let Some(Batch { ids, .. }) = &lane.stored.batch {
+            // A part that is cut off would be sent again, although the whole batch may be stored.
+            return Some(range(i64::MIN, Some(ids.clone()), ids.len(), usize::MAX));
         }
         let from = lane.waiting_from?;
         let can_go_on = match (&self.view, lane.stored.route) {
@@ -217,7 +238,7 @@ impl Topic {
             (Some(_), _) => true,
             (None, _) => matches!(self.lookup, Lookup::Refused { up_to, .. } if from <= up_to),
         };
-        can_go_on.then(|| range(from, None, PAGE_ROWS.get()))
+        can_go_on.then(|| range(from, None, PAGE_ROWS.get(), BATCH_BYTES))
     }
 
     /// Takes the pages that [`Self::wanted`] has asked for, by lane, and then the new rows.
@@ -285,7 +306,7 @@ impl Topic {
         }
     }
 
-    /// `None` while the topic is not known. An error is why the row is refused.
+    /// `None` while the topic is not known. An error is why the row is refused. The view may be old, so it refuses none.
     fn route_of(
         &mut self,
         row: &Row,
@@ -303,18 +324,11 @@ impl Topic {
             };
         };
         let (topic, layout) = (&view.topic, view.layout);
-        topic.check_size(record).map_err(|it| it.to_string())?;
         if let Some(warning) = topic.delay_warning(record) {
             plan.delay_warning = Some((Arc::clone(&self.name), warning));
         }
         let own_lane = self.lanes.get(&row.lane).and_then(|it| it.stored.route);
         let partition = match (record.partition, &record.key, own_lane) {
-            (Some(partition), ..) if partition >= layout.partitions => {
-                let count = layout.partitions;
-                return Err(format!(
-                    "the topic has no partition {partition}, because it has only {count}"
-                ));
-            }
             (Some(partition), ..) => partition,
             (None, Some(key), _) => layout.partitioner.partition_of(key, topic.key_ranges()),
             (None, None, Some(route)) if route.layout == layout => route.partition,
@@ -362,7 +376,9 @@ impl Topic {
         self.lanes.retain(|id, lane| {
             let stays = lane.has_rows()
                 || match &self.view {
-                    Some(view) => view.is_current(lane),
+                    Some(view) => {
+                        view.is_current(lane) && lane.stored.route.is_some_and(Route::is_in_layout)
+                    }
                     None => lane.stored.route.is_some() && !is_missing,
                 };
             if !stays {
@@ -376,6 +392,9 @@ impl Topic {
             if self.view.is_some() || !has_more {
                 self.lookup = Lookup::Due(Instant::now() + LOOKUP_PAUSE);
             }
+        }
+        if !self.has_rows() {
+            (self.failure, self.refused_since) = (None, None);
         }
         self.view = None;
         attempts

@@ -28,6 +28,8 @@ use tables::{Connection, Database};
 const TOPIC: &str = "outbox.orders";
 const KEYS: u8 = 6;
 const WRITERS: usize = 3;
+/// A seed would have to idle through the minute that a missing topic gets in production.
+const GRACE: Duration = Duration::from_secs(2);
 /// For anything that a healed cluster owes.
 const WITHIN: Duration = Duration::from_mins(4);
 
@@ -66,7 +68,7 @@ impl Outbox {
         process.spawn(async move {
             let ended = async {
                 let client = Client::lazy(config)?;
-                qute_postgres::relay::run(&client, &mut connection, pending()).await
+                qute_postgres::relay::run(&client, &mut connection, GRACE, pending()).await
             };
             let ended = ended.await;
             assert!(ended.is_ok(), "a relay has failed: {ended:?}");

@@ -170,4 +170,12 @@ impl Store for Connection {
             Vec::from_iter(newest)
         }))
     }
+
+    /// The writers draw about 500 ids in a minute.
+    fn overdue(&mut self) -> BoxFuture<'_, Result<Vec<String>>> {
+        Box::pin(self.call(|tables| {
+            let old = tables.rows.values().find(|it| it.id + 500 < tables.last_id);
+            Vec::from_iter(old.map(|it| it.topic.clone()))
+        }))
+    }
 }

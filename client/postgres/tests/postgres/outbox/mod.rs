@@ -6,11 +6,13 @@ mod example;
 mod failures;
 mod refusals;
 mod rows;
+mod stuck;
 mod topics;
 
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use qute_client::raw::tasks::{self, Kind, Task};
@@ -155,11 +157,16 @@ struct Relay {
 
 impl Relay {
     fn start(client: &Client, database: impl Database) -> Self {
+        Self::with_grace(client, database, Duration::from_secs(1))
+    }
+
+    fn with_grace(client: &Client, database: impl Database, grace: Duration) -> Self {
         let (client, log, (stop, stopped)) = (client.clone(), Log::default(), oneshot::channel());
         let writer = log.clone();
         let subscriber = tracing_subscriber::fmt().with_writer(move || writer.clone());
-        let relay =
-            async move { outbox::relay(&client, database, async { _ = stopped.await }).await };
+        let relay = async move {
+            outbox::relay_with_grace(&client, database, grace, async { _ = stopped.await }).await
+        };
         Self {
             task: tokio::spawn(relay.with_subscriber(subscriber.with_ansi(false).finish())),
             stop: Some(stop),

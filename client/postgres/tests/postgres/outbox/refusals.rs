@@ -1,5 +1,7 @@
 //! Rows that Qute refuses, and failures that are no fault of a row.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use qute_client::{Record, TopicChanges, TopicSpec};
 use qute_testkit::wire::ErrorCode;
@@ -40,6 +42,10 @@ async fn refused_rows_are_set_aside_with_their_causes_and_stop_no_others() -> Re
             "'orders', repeat('x', 30000000)::bytea, NULL, NULL",
             "about 30000064 bytes",
         ),
+        (
+            "'orders', '', NULL, array_fill(NULL::bytea, '{9000000}')",
+            "about 72000064 bytes",
+        ),
         ("'orders', '', 1, NULL", "no partition 1"),
         ("'orders', '', -1, NULL", "negative"),
         ("'orders', '', NULL, '{name}'", "odd number"),
@@ -73,12 +79,11 @@ async fn refused_rows_are_set_aside_with_their_causes_and_stop_no_others() -> Re
     })
     .await?;
 
-    shop.cluster.create_topic("ordres", 1).await?;
     shop.db.run(manual("WITH again AS")).await?;
     shop.db.run("DELETE FROM qute_outbox_refused").await?;
     shop.db.run(manual("INSERT INTO qute_outbox (")).await?;
     shop.until_rows(0).await?;
-    assert_eq!(shop.values("ordres").await?, ["lost"]);
+    assert!(shop.values("orders").await?.contains(&"lost".to_owned()));
     let last = shop.read("orders").await?.pop().unwrap();
     assert!(last.header("qute-deliver-at").is_some());
     (shop.until_task("the task is well", |task| task.failures_total == 0)).await
@@ -106,6 +111,64 @@ async fn row_that_becomes_too_large_in_flight_leaves_its_batch() -> Result<()> {
     values.retain(|it| !it.starts_with('\0'));
     assert_eq!(values, ["a", "b"]);
     assert!(causes(&shop).await?[0].contains("1000"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_of_a_missing_or_denied_topic_wait_and_stop_no_others() -> Result<()> {
+    let shop = Shop::open(1).await?;
+    shop.cluster.create_topic("guarded", 1).await?;
+    let guarded = shop.client.admin().describe_topic("guarded").await?;
+    let denied = Fault::refuse(Call::AppendIf, Refusal::new(ErrorCode::Denied));
+    let denied = shop.inject(denied.topic(guarded.id));
+    let to = |topic| Record::to(topic).value("kept");
+    shop.commit([to("late"), to("guarded"), to("orders")])
+        .await?;
+    let _relay = Relay::with_grace(&shop.client, shop.db.pool.clone(), Duration::from_hours(1));
+    shop.until_task("both topics are reported", |task| {
+        let waiting = task
+            .failures
+            .iter()
+            .filter(|it| it.error.contains("rows wait"));
+        waiting.count() == 2
+    })
+    .await?;
+    shop.until_rows(2).await?;
+    shop.cluster.create_topic("late", 1).await?;
+    denied.stop();
+    shop.until_rows(0).await?;
+    for topic in ["late", "guarded", "orders"] {
+        assert_eq!(shop.values(topic).await?, ["kept"]);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_view_of_a_topic_sets_no_row_aside() -> Result<()> {
+    let shop = Shop::open(1).await?;
+    let small = TopicSpec::new("small").config("record_bytes_max", "1000");
+    shop.create_topic(small).await?;
+    let relay = Relay::start(&shop.cluster.client().await?, shop.db.pool.clone());
+    shop.commit([order("first"), Record::to("small").value("first")])
+        .await?;
+    shop.until_rows(0).await?;
+    let deaf = shop.inject(Fault::drop_reply(Call::WatchMetadata));
+    let higher = TopicChanges::new().set("record_bytes_max", "3000");
+    shop.client.admin().alter_topic("small", higher).await?;
+    shop.client.admin().grow_topic("orders", 2).await?;
+    let insert = "INSERT INTO qute_outbox (topic, value, partition)
+        VALUES ('small', repeat('x', 2000)::bytea, NULL), ('orders', 'second', 1)";
+    shop.db.run(insert).await?;
+    let new = "SELECT count(*) FROM qute_outbox WHERE lane = 0";
+    until("the rows are routed", async || {
+        Ok(shop.db.number(new).await? == 0)
+    })
+    .await?;
+    deaf.stop();
+    shop.until_rows(0).await?;
+    assert_eq!(causes(&shop).await?, [""; 0], "{}", relay.log());
+    assert_eq!(shop.values("small").await?.len(), 2);
+    assert_eq!(shop.values("orders").await?.len(), 2);
     Ok(())
 }
 
