@@ -22,11 +22,13 @@ async fn main() -> Result<()> {
     let amount: i64 = amount.parse().context("the amount is no number")?;
     let client = Client::from_env().await?;
     let producer = client.producer(ProducerConfig::default())?;
-    let mut ledger = client.reader(LEDGER).topics((LEDGER, 0)).open().await?;
-    let admin = client.admin();
-    let ends = admin
-        .list_offsets(LEDGER.name(), &[(0, OffsetSpec::End)])
+    let mut ledger = client
+        .reader(LEDGER)
+        .topics((LEDGER, 0).into())
+        .open()
         .await?;
+    let admin = client.admin();
+    let ends = admin.list_offsets(LEDGER, &[(0, OffsetSpec::End)]).await?;
     let (mut balance, mut read, mut end) =
         (amount, 0, ends.first().context("no partition")?.offset);
     loop {

@@ -12,8 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use qute_client::{
-    Client, ErrorKind, Failure, Message, Messages, Position, Producer, ProducerConfig, Topic,
-    TopicSpec,
+    Client, Failure, Message, Messages, Position, Producer, ProducerConfig, Topic, TopicSpec,
 };
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -92,10 +91,7 @@ async fn main() -> Result<()> {
         .init();
     let client = Client::from_env().await?;
     for topic in [REQUESTS.name(), REPLIES.name(), FAILED] {
-        match client.admin().create_topic(TopicSpec::new(topic)).await {
-            Err(error) if error.kind() != ErrorKind::Exists => return Err(error.into()),
-            _ => {}
-        }
+        client.admin().ensure_topic(TopicSpec::new(topic)).await?;
     }
     let caller = Caller {
         producer: client.producer(ProducerConfig::default())?,

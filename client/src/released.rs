@@ -48,6 +48,7 @@ impl Client {
         fn delete_topic(name: &str) -> Result<()>;
         fn grow_topic(name: &str, partitions: u32) -> Result<TopicDescription>;
         fn list_offsets(topic: &str, queries: &[(u32, OffsetSpec)]) -> Result<Vec<ListedOffset>>;
+        #[doc(alias = "offsets_for_times")]
         fn offsets_at_timestamps(topic: &str, queries: &[(u32, i64)]) -> Result<Vec<ListedOffset>>;
         fn trim(topic: &str, partition: u32, before: u64) -> Result<OffsetBounds>;
         #[doc(hidden)]

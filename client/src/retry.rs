@@ -78,10 +78,11 @@ fn has_phrase(text: &str, phrase: &str) -> bool {
 
 /// Searches the whole chain of causes.
 pub(crate) fn retry_of(error: &(dyn Error + 'static)) -> Retry {
-    let mut decisions = chain(error).filter_map(|error| error.downcast_ref::<Decision>());
-    decisions
-        .next()
-        .map_or(Retry::Backoff, |decision| decision.retry)
+    decided_in(error).unwrap_or(Retry::Backoff)
+}
+
+fn decided_in(error: &(dyn Error + 'static)) -> Option<Retry> {
+    chain(error).find_map(|error| Some(error.downcast_ref::<Decision>()?.retry))
 }
 
 /// An error that controls whether and when a record is retried. It also works inside the errors of `anyhow` and
@@ -142,7 +143,8 @@ impl Error for Failure {
     }
 }
 
-/// A value that could not be encoded or decoded. A record whose handler returns it is never retried.
+/// A value that could not be encoded or decoded. A record whose handler returns it is never retried, unless a
+/// [`Codec`](crate::Codec) has asked for that with a [`Failure`].
 #[derive(Debug)]
 pub struct CodecError(Decision);
 
@@ -153,6 +155,12 @@ impl CodecError {
             retry: Retry::Never,
             cause: cause.into(),
         })
+    }
+
+    /// As [`Self::new`], but a decision of the codec stays.
+    pub(crate) fn of_codec(cause: HandlerError) -> Self {
+        let retry = decided_in(&*cause).unwrap_or(Retry::Never);
+        Self(Decision { retry, cause })
     }
 }
 

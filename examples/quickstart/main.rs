@@ -135,7 +135,7 @@ async fn write(producer: &Producer, numbers: std::ops::Range<usize>) -> Result<(
 /// The id of the broker that leads most partitions.
 async fn busiest_leader(client: &Client) -> Result<u64> {
     let mut counts = HashMap::<u64, usize>::new();
-    let topic = client.admin().describe_topic(ORDERS.name()).await?;
+    let topic = client.admin().describe_topic(ORDERS).await?;
     for partition in topic.partitions {
         if let Some(leader) = partition.leader {
             *counts.entry(leader.0).or_default() += 1;

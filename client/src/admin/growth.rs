@@ -13,6 +13,7 @@ use super::TopicDescription;
 use crate::ErrorKind;
 use crate::env;
 use crate::error::{Code, Error, Result};
+use crate::record::Name;
 use crate::routing::Topic;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -34,7 +35,8 @@ impl Admin {
     ///
     /// # Cancel safety
     /// A dropped call may have added the partitions; calling it again is safe, and waits for them.
-    pub async fn grow_topic(&self, name: &str, partitions: u32) -> Result<TopicDescription> {
+    pub async fn grow_topic(&self, name: impl Name, partitions: u32) -> Result<TopicDescription> {
+        let name = &*name.into_name();
         check_name(name).map_err(|error| Error::topic_name(&error))?;
         let end = env::deadline(self.shared.config.call_timeout) + FENCE_DELAY_MAX;
         let step = || end.min(env::deadline(self.shared.config.call_timeout));

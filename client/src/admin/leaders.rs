@@ -11,6 +11,7 @@ use super::Admin;
 use crate::env;
 use crate::error::{Code, Error, Result};
 use crate::net::Backoff;
+use crate::record::Name;
 use crate::routing::Destination;
 
 impl Admin {
@@ -27,7 +28,13 @@ impl Admin {
     /// [`ErrorKind::NotFound`]: crate::ErrorKind::NotFound
     /// [`ErrorKind::Invalid`]: crate::ErrorKind::Invalid
     /// [`ErrorKind::Timeout`]: crate::ErrorKind::Timeout
-    pub async fn prefer_leader(&self, topic: &str, partition: u32, broker: BrokerId) -> Result<()> {
+    pub async fn prefer_leader(
+        &self,
+        topic: impl Name,
+        partition: u32,
+        broker: BrokerId,
+    ) -> Result<()> {
+        let topic = &*topic.into_name();
         let deadline = env::deadline(self.shared.config.call_timeout);
         let topic = self.topic_with(topic, partition, deadline).await?;
         let id = topic.id.to_wire();
@@ -87,10 +94,11 @@ impl Admin {
     /// [`ErrorKind::Timeout`]: crate::ErrorKind::Timeout
     pub async fn move_replicas(
         &self,
-        topic: &str,
+        topic: impl Name,
         partition: u32,
         brokers: &[BrokerId],
     ) -> Result<()> {
+        let topic = &*topic.into_name();
         let deadline = env::deadline(self.shared.config.call_timeout);
         let topic = self.topic_with(topic, partition, deadline).await?;
         let wanted = v1::ReplicaMove {
@@ -121,7 +129,8 @@ impl Admin {
     /// [`ErrorKind::NotFound`]: crate::ErrorKind::NotFound
     /// [`ErrorKind::Invalid`]: crate::ErrorKind::Invalid
     /// [`ErrorKind::Timeout`]: crate::ErrorKind::Timeout
-    pub async fn recreate_partition(&self, topic: &str, partition: u32) -> Result<()> {
+    pub async fn recreate_partition(&self, topic: impl Name, partition: u32) -> Result<()> {
+        let topic = &*topic.into_name();
         let deadline = env::deadline(self.shared.config.call_timeout);
         let topic = self.topic_with(topic, partition, deadline).await?;
         let request = v1::RecreatePartitionRequest {

@@ -16,6 +16,7 @@ use crate::client::Shared;
 use crate::env;
 use crate::error::{Code, Error, OffsetBounds, Result};
 use crate::net::Address;
+use crate::record::Name;
 use crate::record::{self, unix_ms_of};
 use crate::routing::{Destination, Routing, Topic};
 
@@ -31,9 +32,10 @@ impl Admin {
     /// Safe: the call is read-only.
     pub async fn list_offsets(
         &self,
-        topic: &str,
+        topic: impl Name,
         queries: &[(u32, OffsetSpec)],
     ) -> Result<Vec<ListedOffset>> {
+        let topic = &*topic.into_name();
         let deadline = env::deadline(self.shared.config.call_timeout);
         self.shared.routing.first_view(deadline).await?;
         let topic = self.shared.routing.topic(topic, deadline).await?;
@@ -52,9 +54,10 @@ impl Admin {
     #[doc(alias = "offsets_for_times")]
     pub async fn offsets_at_timestamps(
         &self,
-        topic: &str,
+        topic: impl Name,
         queries: &[(u32, i64)],
     ) -> Result<Vec<ListedOffset>> {
+        let topic = &*topic.into_name();
         let deadline = env::deadline(self.shared.config.call_timeout);
         self.shared.routing.first_view(deadline).await?;
         let topic = self.shared.routing.topic(topic, deadline).await?;
@@ -75,7 +78,13 @@ impl Admin {
     ///
     /// # Cancel safety
     /// A dropped call may have deleted them; calling it again is safe.
-    pub async fn trim(&self, topic: &str, partition: u32, before: u64) -> Result<OffsetBounds> {
+    pub async fn trim(
+        &self,
+        topic: impl Name,
+        partition: u32,
+        before: u64,
+    ) -> Result<OffsetBounds> {
+        let topic = &*topic.into_name();
         self.trim_seen(topic, partition, before, None).await
     }
 

@@ -20,6 +20,7 @@ use crate::ErrorKind;
 use crate::env;
 use crate::error::{Code, Error, Result};
 use crate::net::Backoff;
+use crate::record::Name;
 use crate::routing::{AskError, Destination, Topic};
 
 /// How long `describe` waits for offsets of partitions whose leader does not answer.
@@ -55,6 +56,23 @@ impl Admin {
     /// A dropped call may have created the topic; check with [`Admin::describe_topic`].
     pub async fn create_topic(&self, spec: TopicSpec) -> Result<TopicDescription> {
         self.create_topic_at(spec, &[]).await
+    }
+
+    /// Creates a topic unless one of its name exists, and describes it. An existing topic keeps its partitions and settings,
+    /// even if they differ from `spec`.
+    ///
+    /// # Errors
+    /// As [`Admin::create_topic`], except for [`ErrorKind::Exists`]. [`ErrorKind::NotFound`] if the topic is deleted meanwhile.
+    ///
+    /// # Cancel safety
+    /// A dropped call may have created the topic; calling it again is safe.
+    #[doc(alias = "exist_ok", alias = "if_not_exists")]
+    pub async fn ensure_topic(&self, spec: TopicSpec) -> Result<TopicDescription> {
+        let name = spec.name.clone();
+        match self.create_topic(spec).await {
+            Err(error) if error.exact() == Code::TopicExists => self.describe_topic(name).await,
+            created => created,
+        }
     }
 
     /// As [`Admin::create_topic`], with the first offset of each partition, also of those that are added later. The caller has
@@ -147,7 +165,12 @@ impl Admin {
     ///
     /// # Cancel safety
     /// A dropped call may have added the partitions; calling it again is safe.
-    pub async fn add_partitions(&self, name: &str, partitions: u32) -> Result<TopicDescription> {
+    pub async fn add_partitions(
+        &self,
+        name: impl Name,
+        partitions: u32,
+    ) -> Result<TopicDescription> {
+        let name = &*name.into_name();
         check_name(name).map_err(|error| Error::topic_name(&error))?;
         let deadline = env::deadline(self.shared.config.call_timeout);
         let topic = self.incarnation(name, deadline).await?;
@@ -203,7 +226,12 @@ impl Admin {
     ///
     /// # Cancel safety
     /// A dropped call may have changed the settings; calling it again is safe.
-    pub async fn alter_topic(&self, name: &str, changes: TopicChanges) -> Result<TopicDescription> {
+    pub async fn alter_topic(
+        &self,
+        name: impl Name,
+        changes: TopicChanges,
+    ) -> Result<TopicDescription> {
+        let name = &*name.into_name();
         if name != GROUPS_NAME {
             check_name(name).map_err(|error| Error::topic_name(&error))?;
         }
@@ -272,7 +300,8 @@ impl Admin {
     ///
     /// # Cancel safety
     /// Safe: the call is read-only.
-    pub async fn describe_topic(&self, name: &str) -> Result<TopicDescription> {
+    pub async fn describe_topic(&self, name: impl Name) -> Result<TopicDescription> {
+        let name = &*name.into_name();
         let deadline = env::deadline(self.shared.config.call_timeout);
         let routing = &self.shared.routing;
         routing.first_view(deadline).await?;
@@ -318,7 +347,8 @@ impl Admin {
     ///
     /// # Cancel safety
     /// A dropped call may have deleted the topic; check with [`Admin::describe_topic`].
-    pub async fn delete_topic(&self, name: &str) -> Result<()> {
+    pub async fn delete_topic(&self, name: impl Name) -> Result<()> {
+        let name = &*name.into_name();
         check_name(name).map_err(|error| Error::topic_name(&error))?;
         let deadline = env::deadline(self.shared.config.call_timeout);
         let topic = self.incarnation(name, deadline).await?;

@@ -132,6 +132,11 @@ impl ConsumerBuilder {
         self
     }
 
+    /// See [`Topics::add`].
+    pub(crate) fn add_topic(&mut self, name: Arc<str>) -> bool {
+        self.topics.add(name)
+    }
+
     /// Sets where reading starts; the default is [`Position::Start`]. A committed offset takes precedence. Partitions that
     /// are added later begin at `Start`; in a group, also those added while no member ran.
     ///

@@ -68,6 +68,7 @@ impl ConsumerControl {
         self.set_paused(&topics.into(), false);
     }
 
+    #[cfg(feature = "raw")]
     pub(crate) fn resize_buffer(&self, bytes: usize) {
         self.partitions.credit.resize(bytes);
     }

@@ -55,7 +55,7 @@ pub use builder::{ConsumerBuilder, OutOfRange};
 pub use control::ConsumerControl;
 pub use delivery::{Ack, Batch, Delivery, Event, ReadError};
 pub use periodic::{Periodic, Schedule};
-pub(crate) use run::on_thread;
+pub(crate) use run::{CallMoved, Undecoded, on_thread};
 pub use run::{LateHandler, OrderBy, RunEnd, RunPolicy, RunReport, Stall};
 use shutdown::Shutdown;
 use stream::RecordStream;

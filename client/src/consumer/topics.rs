@@ -49,6 +49,19 @@ impl Topics {
         Self(Selection::Partitions(partitions.collect()))
     }
 
+    /// Also selects this topic. Returns false if single partitions are selected, which cannot be mixed with whole topics.
+    pub(super) fn add(&mut self, name: Arc<str>) -> bool {
+        match &mut self.0 {
+            Selection::Names(names) => _ = names.insert(name),
+            Selection::Partitions(_) => return false,
+            Selection::Matching(accepts) => {
+                let earlier = Arc::clone(accepts);
+                *accepts = Arc::new(move |topic| topic == &*name || earlier(topic));
+            }
+        }
+        true
+    }
+
     /// The names that have to exist. `None` if a function selects the topics.
     pub(super) fn names(&self) -> Option<BTreeSet<Arc<str>>> {
         match &self.0 {

@@ -254,6 +254,7 @@ impl FetchCredit {
     }
 
     /// Credit that is granted cannot be taken back, so a smaller buffer holds only once enough of it is used and released.
+    #[cfg(feature = "raw")]
     pub(crate) fn resize(&self, buffer_bytes: usize) {
         let mut state = self.state.lock();
         // Paused partitions must not come to fill it.

@@ -3,11 +3,16 @@
 use tower::{Service, ServiceExt as _};
 
 use super::stack::{Handled, Next};
-use crate::consumer::on_thread;
 use crate::retry::HandlerError;
+
+pub(super) use shape::Seal;
 
 /// The values of `M`, which programs cannot name.
 mod shape {
+    /// Programs cannot implement a method with this argument. A supertrait would have to repeat every implementation.
+    #[derive(Debug)]
+    pub struct Seal;
+
     #[derive(Debug)]
     pub enum Stateless {}
     #[derive(Debug)]
@@ -20,10 +25,10 @@ mod shape {
 ///
 /// - `async fn(Message<T>) -> Result<(), E>`,
 /// - `async fn(Message<T>, S) -> Result<(), E>`, which gets a clone of the worker's `state`,
-/// - a closure of one of these forms, or a tower `Service<Message<T>>`.
+/// - a closure of one of these forms, or a tower `Service<Message<T>>` that is `Clone`, `Send` and `Sync`.
 ///
 /// `E` is any error, or `anyhow::Error`. The input `I` is a [`Message`](crate::Message), or a `Vec` of them after `batches`.
-/// A transform's handler returns its records, `R`, in place of `()`. Programs do not implement this trait.
+/// A transform's handler returns its records, `R`, in place of `()`. Programs cannot implement this trait.
 ///
 /// A closure names the types of its arguments and of its result. It is cloned for each call, with what it has captured, so
 /// keep what the calls share in an `Arc`:
@@ -48,7 +53,8 @@ mod shape {
     note = "for a function that is not `async`, call `run_blocking`",
     note = "a handler of `Vec<Message<_>>` needs `.batches(..)`, and one that returns records needs `transform`",
     note = "`E` must convert into `HandlerError`, as `anyhow::Error` and any `std::error::Error + Send + Sync` do",
-    note = "a closure is cloned for each call: put what it captures into an `Arc`"
+    note = "a closure is cloned for each call: put what it captures into an `Arc`",
+    note = "a tower service is cloned for each call: put one that is not `Clone` behind a `Buffer`"
 )]
 pub trait Handler<I, S, M, R = ()>: Send + 'static {
     /// The future of one call. Callers demand `Send` of it themselves, so that the compiler names the value that is not.
@@ -56,7 +62,7 @@ pub trait Handler<I, S, M, R = ()>: Send + 'static {
     type Future;
 
     #[doc(hidden)]
-    fn into_service(self, state: S, handled: fn(R) -> Handled) -> Next<I>
+    fn into_service(self, state: S, handled: fn(R) -> Handled, _: Seal) -> Next<I>
     where
         Self::Future: Send;
 }
@@ -71,7 +77,7 @@ where
 {
     type Future = F;
 
-    fn into_service(self, _: S, handled: fn(R) -> Handled) -> Next<I>
+    fn into_service(self, _: S, handled: fn(R) -> Handled, _: Seal) -> Next<I>
     where
         F: Send,
     {
@@ -93,7 +99,7 @@ where
 {
     type Future = F;
 
-    fn into_service(self, state: S, handled: fn(R) -> Handled) -> Next<I>
+    fn into_service(self, state: S, handled: fn(R) -> Handled, _: Seal) -> Next<I>
     where
         F: Send,
     {
@@ -108,11 +114,15 @@ impl<I, S, R, H> Handler<I, S, shape::Service, R> for H
 where
     I: Send + 'static,
     R: 'static,
-    H: Service<I, Response = R, Error: Into<HandlerError>, Future: 'static> + Send + 'static,
+    H: Service<I, Response = R, Error: Into<HandlerError>, Future: 'static>
+        + Clone
+        + Send
+        + Sync
+        + 'static,
 {
     type Future = H::Future;
 
-    fn into_service(self, _: S, handled: fn(R) -> Handled) -> Next<I>
+    fn into_service(self, _: S, handled: fn(R) -> Handled, _: Seal) -> Next<I>
     where
         H::Future: Send,
     {
@@ -121,7 +131,7 @@ where
 }
 
 /// As a [`Handler`], but not `async`: `fn(Message<T>) -> Result<(), E>`, or the same with the state as its second argument.
-/// It may compute or block. Programs do not implement this trait.
+/// It may compute or block. Programs cannot implement this trait.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a blocking handler of `{I}` with the state `{S}`",
     label = "expected `fn({I}) -> Result<(), E>`, or the same with a second argument `{S}`",
@@ -133,7 +143,7 @@ where
 )]
 pub trait BlockingHandler<I, S, M>: Send + 'static {
     #[doc(hidden)]
-    fn into_service(self, state: S) -> Next<I>;
+    fn into_service(self, state: S, _: Seal) -> Next<I>;
 }
 
 impl<I, S, H, E> BlockingHandler<I, S, shape::Stateless> for H
@@ -142,8 +152,8 @@ where
     H: FnOnce(I) -> Result<(), E> + Clone + Send + Sync + 'static,
     E: Into<HandlerError>,
 {
-    fn into_service(self, _: S) -> Next<I> {
-        on_threads(move |input| self(input).map_err(Into::into))
+    fn into_service(self, _: S, _: Seal) -> Next<I> {
+        Next::of_blocking(move |input| self(input).map_err(Into::into))
     }
 }
 
@@ -154,17 +164,7 @@ where
     H: FnOnce(I, S) -> Result<(), E> + Clone + Send + Sync + 'static,
     E: Into<HandlerError>,
 {
-    fn into_service(self, state: S) -> Next<I> {
-        on_threads(move |input| self(input, state).map_err(Into::into))
+    fn into_service(self, state: S, _: Seal) -> Next<I> {
+        Next::of_blocking(move |input| self(input, state).map_err(Into::into))
     }
-}
-
-fn on_threads<I: Send + 'static>(
-    handler: impl FnOnce(I) -> Result<(), HandlerError> + Clone + Send + Sync + 'static,
-) -> Next<I> {
-    Next::of_function(move |input| {
-        let handler = handler.clone();
-        let called = on_thread(Box::new(move || handler(input)));
-        async { called.await.map(|()| Handled::default()) }
-    })
 }

@@ -1,5 +1,6 @@
 //! A decoded value, together with the record that it came in.
 
+use std::fmt;
 use std::ops::Deref;
 use std::time::SystemTime;
 
@@ -7,12 +8,15 @@ use crate::record::{ConsumedRecord, time_of};
 use crate::retry::CodecError;
 
 /// A value that was read from a [`Topic`](crate::Topic). It derefs to the value, so `order.customer` is a field of `T`.
+///
+/// Its own methods hide those of the value: `order.key()` is the key of the record, and `(*order).key()` calls `T`.
 #[derive(Debug, Clone)]
 pub struct Message<T> {
     value: T,
     record: ConsumedRecord,
 }
 
+// A new method would hide one of `T` in released programs, so add it to `ConsumedRecord` instead.
 impl<T> Message<T> {
     pub(super) fn new(value: T, record: ConsumedRecord) -> Self {
         Self { value, record }
@@ -76,5 +80,12 @@ impl<T> Deref for Message<T> {
 
     fn deref(&self) -> &T {
         &self.value
+    }
+}
+
+/// Shows the value.
+impl<T: fmt::Display> fmt::Display for Message<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.value.fmt(f)
     }
 }

@@ -1,5 +1,6 @@
 //! Reading a topic without a group.
 
+use std::borrow::Borrow;
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -9,7 +10,7 @@ use futures::{Stream, StreamExt as _};
 
 use super::message::Message;
 use super::settings::{consumer_settings, log_settings, settings};
-use super::topic::Topic;
+use super::topic::{Codecs, Topic};
 use crate::client::Client;
 use crate::consumer::{Consumer, ConsumerBuilder, ConsumerControl};
 use crate::error::{Error, Result};
@@ -25,7 +26,7 @@ use crate::record::ConsumedRecord;
 /// # async fn example(client: Client) -> qute_client::Result<()> {
 /// let mut lines = client.reader(LINES).start(Position::Tail(10)).open().await?;
 /// while let Some(line) = lines.next().await {
-///     println!("{}", *line?);
+///     println!("{}", line?);
 /// }
 /// # Ok(())
 /// # }
@@ -42,27 +43,33 @@ use crate::record::ConsumedRecord;
 /// ```
 #[must_use = "a reader reads nothing until it is opened"]
 pub struct Reader<T: 'static> {
-    topic: Topic<T>,
+    codecs: Codecs<T>,
     plan: ReaderPlan,
 }
 
 /// Where the settings go that readers share with workers.
 struct ReaderPlan {
     consumer: ConsumerBuilder,
+    /// A mistake in the settings, which `open` reports.
+    mistake: Option<&'static str>,
 }
 
 impl Client {
     /// Prepares to read a topic without a group.
     #[doc(alias = "tail")]
-    pub fn reader<T>(&self, topic: Topic<T>) -> Reader<T> {
-        let consumer = self.consumer(&topic);
-        let plan = ReaderPlan { consumer };
-        Reader { topic, plan }
+    pub fn reader<T>(&self, topic: impl Borrow<Topic<T>>) -> Reader<T> {
+        let codecs = Codecs::new(topic.borrow());
+        let consumer = self.consumer(&codecs.declared);
+        let plan = ReaderPlan {
+            consumer,
+            mistake: None,
+        };
+        Reader { codecs, plan }
     }
 }
 
 impl<T> Reader<T> {
-    consumer_settings!();
+    consumer_settings!(codecs);
     log_settings!();
 
     /// Begins to read. With [`Position::End`](crate::Position::End), every record that is written after this returns is read.
@@ -73,16 +80,19 @@ impl<T> Reader<T> {
     /// # Cancel safety
     /// Nothing is left behind.
     pub async fn open(self) -> Result<Messages<T>> {
+        if let Some(mistake) = self.plan.mistake {
+            return Err(Error::config(mistake));
+        }
         Ok(Messages {
             consumer: self.plan.consumer.open().await?,
-            topic: self.topic,
+            codecs: self.codecs,
         })
     }
 }
 
 /// The messages of an open [`Reader`], in the order of each partition. It is also a [`Stream`].
 pub struct Messages<T: 'static> {
-    topic: Topic<T>,
+    codecs: Codecs<T>,
     consumer: Consumer,
 }
 
@@ -107,7 +117,7 @@ impl<T> Messages<T> {
     }
 
     fn decode(&self, record: ConsumedRecord) -> Result<Message<T>> {
-        match self.topic.value_of(&record) {
+        match self.codecs.of(&record).value_of(&record) {
             Ok(value) => Ok(Message::new(value, record)),
             Err(cause) => {
                 let error = Error::from(cause).at(&record.topic, record.partition);

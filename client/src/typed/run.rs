@@ -10,17 +10,20 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, TryFutureExt as _};
+use parking_lot::Mutex;
 use qute_env::seldom;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tower::{Service as _, ServiceExt as _};
+use tracing::warn;
 
 use super::stack::{Called, Handled, Next};
 use crate::client::Client;
-use crate::consumer::{ConsumerBuilder, ConsumerControl, RunPolicy, RunReport};
+use crate::consumer::{ConsumerBuilder, ConsumerControl, RunPolicy, RunReport, Undecoded};
 use crate::error::{Code, Error, Result};
 use crate::record::ConsumedRecord;
 use crate::retry::{CodecError, Failure, HandlerError};
+use crate::trace::{self, WarningLimit};
 
 /// A message waits for the layers for this part of `attempt_timeout`, which leaves the rest to its handler.
 const PATIENCE_PART: u32 = 10;
@@ -50,10 +53,12 @@ pub(super) enum Mode {
 
 /// What the calls of a run share while they wait for layers.
 struct Readiness {
+    name: Arc<str>,
     patience: Duration,
     /// It is cancelled by the program's `stop`, by a close of the client, and when a layer has failed.
     stopping: CancellationToken,
     failure: OnceLock<String>,
+    warnings: Mutex<WarningLimit>,
 }
 
 impl Plan {
@@ -78,9 +83,11 @@ impl Plan {
     ) -> Result<RunReport> {
         let (_, attempt_timeout, _) = self.policy.limits();
         let readiness = Arc::new(Readiness {
+            name: Arc::clone(&self.name),
             patience: PATIENCE_MAX.min(attempt_timeout / PATIENCE_PART),
             stopping: self.client.shared.draining.child_token(),
             failure: OnceLock::new(),
+            warnings: Mutex::default(),
         });
         let call = Arc::clone(&readiness).call_of(decode, stack);
         let mut run = self.open_and_run(mode, call, Arc::clone(&readiness));
@@ -146,26 +153,32 @@ impl Readiness {
         decode: impl Fn(Vec<ConsumedRecord>) -> Result<I, CodecError> + Send + Sync + 'static,
         stack: Next<I>,
     ) -> Call {
-        Box::new(move |records| match (decode(records), stack.function()) {
-            (Err(error), _) => std::future::ready(Err(error.into())).boxed(),
-            (Ok(input), Some(handler)) => handler(input),
-            (Ok(input), None) => Arc::clone(&self).call(stack.clone(), input).boxed(),
+        let stack = Arc::new(stack);
+        Box::new(move |records| {
+            let is_batch = records.len() > 1;
+            match (decode(records), stack.function()) {
+                (Err(_), _) if is_batch => std::future::ready(Err(Undecoded.into())).boxed(),
+                (Err(error), _) => std::future::ready(Err(error.into())).boxed(),
+                (Ok(input), Some(handler)) => handler(input),
+                (Ok(input), None) => Arc::clone(&self).call(Arc::clone(&stack), input).boxed(),
+            }
         })
     }
 
-    async fn call<I: 'static>(
+    async fn call<I: Send + 'static>(
         self: Arc<Self>,
-        mut stack: Next<I>,
+        stack: Arc<Next<I>>,
         input: I,
     ) -> Result<Handled, HandlerError> {
         let readiness = tokio::select! {
             biased;
-            readiness = stack.ready() => readiness.map(drop),
+            readiness = Next::clone(&stack).ready_oneshot() => readiness,
             () = self.stopping.cancelled() => return Err(Failure::release("the run stops").into()),
-            () = async { sleep(self.patience).await } => return Err(Failure::release("a layer is not ready").into()),
+            () = async { sleep(self.patience).await } => return Err(self.give_back()),
         };
-        let called = match readiness {
-            Ok(()) => stack.call(input).await,
+        // The clone is dropped before the call is awaited, because that call may need what the clone has reserved.
+        let called = match readiness.map(|mut ready| ready.call(input)) {
+            Ok(called) => called.await,
             Err(cause) => Err(cause),
         };
         match called {
@@ -176,5 +189,15 @@ impl Readiness {
             }
             called => called,
         }
+    }
+
+    fn give_back(&self) -> HandlerError {
+        if self.warnings.lock().is_due() {
+            warn!(
+                target: trace::GROUP, group = &*self.name, waited = ?self.patience,
+                "a layer is not ready: messages are given back, and come again"
+            );
+        }
+        Failure::release("a layer is not ready").into()
     }
 }

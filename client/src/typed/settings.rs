@@ -15,10 +15,21 @@ macro_rules! settings {
 
 /// The settings of every kind of consumer.
 macro_rules! consumer_settings {
-    () => {
-        /// Reads these topics in place of the declared one, with its codec: `[ORDERS, REFUNDS]`, or any other [`Topics`](crate::Topics).
-        pub fn topics(mut self, topics: impl Into<$crate::consumer::Topics>) -> Self {
-            self.plan.consumer = self.plan.consumer.topics(topics.into());
+    ($($codecs:ident).+) => {
+        /// Also reads this topic, whose values have the same type. It keeps its own codec.
+        pub fn also(mut self, topic: impl std::borrow::Borrow<Topic<T>>) -> Self {
+            let topic: &Topic<T> = topic.borrow();
+            if !self.plan.consumer.add_topic(topic.name().into()) {
+                self.plan.mistake = Some("`also` cannot add a whole topic to single partitions");
+            }
+            self.$($codecs).+.others.push(topic.clone());
+            self
+        }
+
+        /// Reads these names, patterns or partitions in place of the topics so far, with the codec of the declared topic.
+        /// Nothing checks their types, so prefer [`Self::also`] for a [`Topic`].
+        pub fn topics(mut self, topics: $crate::consumer::Topics) -> Self {
+            self.plan.consumer = self.plan.consumer.topics(topics);
             self
         }
 

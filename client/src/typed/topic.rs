@@ -63,7 +63,8 @@ pub trait Codec<T>: Send + Sync {
     /// Returns the value of these bytes, which are empty if the record has no value.
     ///
     /// # Errors
-    /// The bytes are no such value. A group or a queue gives the record up at once.
+    /// The bytes are no such value. A group or a queue gives the record up at once, unless the error is a
+    /// [`Failure`](crate::Failure) that asks for a retry, for example because a schema is not loaded yet.
     fn decode(&self, bytes: &[u8]) -> Result<T, HandlerError>;
 }
 
@@ -78,7 +79,7 @@ impl<T> Topic<T> {
     }
 
     /// Declares a topic whose values are JSON (feature `json`, on by default). If `T` is an `Option`, a record without a value
-    /// is `None`.
+    /// is read as `None`, but `None` is written as `null`, which deletes no key of a table.
     #[cfg(feature = "json")]
     #[must_use]
     pub const fn json(name: &'static str) -> Self
@@ -112,7 +113,7 @@ impl<T> Topic<T> {
     /// The codec cannot encode the value.
     #[doc(alias = "encode")]
     pub fn record(&self, value: &T) -> Result<Record, CodecError> {
-        let bytes = self.codec.encode(value).map_err(CodecError::new)?;
+        let bytes = self.codec.encode(value).map_err(CodecError::of_codec)?;
         Ok(Record::to(self).value(bytes))
     }
 
@@ -124,13 +125,39 @@ impl<T> Topic<T> {
         self.message_of(record.clone())
     }
 
-    pub(super) fn message_of(&self, record: ConsumedRecord) -> Result<Message<T>, CodecError> {
+    fn message_of(&self, record: ConsumedRecord) -> Result<Message<T>, CodecError> {
         Ok(Message::new(self.value_of(&record)?, record))
     }
 
     pub(super) fn value_of(&self, record: &ConsumedRecord) -> Result<T, CodecError> {
         let bytes = record.value.as_deref().unwrap_or_default();
-        self.codec.decode(bytes).map_err(CodecError::new)
+        self.codec.decode(bytes).map_err(CodecError::of_codec)
+    }
+}
+
+/// The typed topics of a reader or a worker.
+pub(super) struct Codecs<T: 'static> {
+    pub(super) declared: Topic<T>,
+    pub(super) others: Vec<Topic<T>>,
+}
+
+impl<T> Codecs<T> {
+    pub(super) fn new(declared: &Topic<T>) -> Self {
+        Self {
+            declared: declared.clone(),
+            others: Vec::new(),
+        }
+    }
+
+    /// Returns the topic whose codec decodes this record.
+    pub(super) fn of(&self, record: &ConsumedRecord) -> &Topic<T> {
+        let mut others = self.others.iter();
+        let other = others.find(|topic| topic.name() == &*record.topic);
+        other.unwrap_or(&self.declared)
+    }
+
+    pub(super) fn message_of(&self, record: ConsumedRecord) -> Result<Message<T>, CodecError> {
+        self.of(&record).message_of(record)
     }
 }
 

@@ -1,16 +1,17 @@
 //! Groups and queues: the workers that call a handler, and the settings that each kind has.
 
+use std::borrow::Borrow;
 use std::fmt;
 use std::time::Duration;
 
 use tower::{Layer, Service};
 
-use super::handler::{BlockingHandler, Handler};
+use super::handler::{BlockingHandler, Handler, Seal};
 use super::message::Message;
 use super::run::{Mode, Plan};
 use super::settings::{consumer_settings, log_settings, settings};
-use super::stack::{Handled, Next};
-use super::topic::Topic;
+use super::stack::{CloneSendSync, Handled, Next};
+use super::topic::{Codecs, Topic};
 use crate::client::Client;
 use crate::consumer::{ConsumerControl, OrderBy, Periodic, RunPolicy, RunReport};
 use crate::error::Result;
@@ -19,8 +20,8 @@ use crate::retry::{CodecError, HandlerError};
 
 /// What a worker does with its records before the handler gets them as an `I`.
 struct Intake<T: 'static, I> {
-    topic: Topic<T>,
-    decode: fn(&Topic<T>, Vec<ConsumedRecord>) -> Result<I, CodecError>,
+    codecs: Codecs<T>,
+    decode: fn(&Codecs<T>, Vec<ConsumedRecord>) -> Result<I, CodecError>,
     /// The first one is the outermost.
     layers: Vec<Wrap<I>>,
 }
@@ -29,12 +30,12 @@ struct Intake<T: 'static, I> {
 type Wrap<I> = Box<dyn FnOnce(Next<I>) -> Next<I> + Send + Sync>;
 
 impl<T> Intake<T, Message<T>> {
-    fn of_messages(topic: Topic<T>) -> Self {
+    fn of_messages(codecs: Codecs<T>) -> Self {
         Self {
-            topic,
-            decode: |topic, mut records| {
+            codecs,
+            decode: |codecs, mut records| {
                 let record = records.pop();
-                topic.message_of(record.ok_or_else(|| CodecError::new("there is no record"))?)
+                codecs.message_of(record.ok_or_else(|| CodecError::new("there is no record"))?)
             },
             layers: Vec::new(),
         }
@@ -42,12 +43,12 @@ impl<T> Intake<T, Message<T>> {
 }
 
 impl<T> Intake<T, Vec<Message<T>>> {
-    fn of_batches(topic: Topic<T>) -> Self {
+    fn of_batches(codecs: Codecs<T>) -> Self {
         Self {
-            topic,
-            decode: |topic, records| {
+            codecs,
+            decode: |codecs, records| {
                 let records = records.into_iter();
-                records.map(|record| topic.message_of(record)).collect()
+                records.map(|record| codecs.message_of(record)).collect()
             },
             layers: Vec::new(),
         }
@@ -62,9 +63,9 @@ impl<T, I: Send + 'static> Intake<T, I> {
         handler: Next<I>,
         stop: impl Future<Output = ()>,
     ) -> impl Future<Output = Result<RunReport>> {
-        let (topic, decode) = (self.topic, self.decode);
+        let (codecs, decode) = (self.codecs, self.decode);
         let stack = (self.layers.into_iter()).rfold(handler, |inner, wrap| wrap(inner));
-        plan.run(mode, move |records| decode(&topic, records), stack, stop)
+        plan.run(mode, move |records| decode(&codecs, records), stack, stop)
     }
 }
 
@@ -101,7 +102,7 @@ macro_rules! worker {
                 if !self.intake.layers.is_empty() {
                     self.plan.mistake = Some("call `batches` before `layer`, so that the layers get batches");
                 }
-                $worker { plan: self.plan, intake: Intake::of_batches(self.intake.topic), state: self.state }
+                $worker { plan: self.plan, intake: Intake::of_batches(self.intake.codecs), state: self.state }
             }
         }
 
@@ -124,14 +125,15 @@ macro_rules! worker {
                 H: Handler<I, S, M>,
                 H::Future: Send,
             {
-                let handler = handler.into_service(self.state, |()| Handled::default());
+                let handler = handler.into_service(self.state, |()| Handled::with_results([]), Seal);
                 self.intake.run(self.plan, Mode::Async, handler, stop).await
             }
 
             /// As [`Self::run`], for a handler that computes or blocks. Each call has a thread outside the runtime.
             ///
             /// A thread cannot be cancelled. After a timeout, also that of a layer, the call keeps its slot, and in a group its
-            /// key, until it returns. [`crate::Consumer::run_blocking`] has the details.
+            /// key, until it returns. [`Self::cancel_when_lost`] has no effect, and a layer that spawns the call ends the run.
+            /// [`crate::Consumer::run_blocking`] has the details.
             ///
             /// # Errors
             /// As [`Self::run`]. [`crate::ErrorKind::Timeout`] for a handler that does not return.
@@ -142,22 +144,27 @@ macro_rules! worker {
             where
                 H: BlockingHandler<I, S, M>,
             {
-                let handler = handler.into_service(self.state);
+                let handler = handler.into_service(self.state, Seal);
                 self.intake.run(self.plan, Mode::Blocking, handler, stop).await
             }
 
-            /// Puts a tower layer around the handler. The first layer is the outermost, as in `ServiceBuilder`. Each is
-            /// applied once, so its limits hold for all calls together.
+            /// Puts a tower layer around the handler. The first layer is the outermost, as in `ServiceBuilder`.
             ///
-            /// An error of a call is a failed attempt, also that of `LoadShed`. Waiting for `poll_ready` is none: the
-            /// message is given back after 2 s at most, and comes again. An error of `poll_ready` ends the run.
+            /// The layer is applied once, and each call gets a clone of its service, which must be `Clone`, `Send` and `Sync`.
+            /// One that is not, such as `RateLimit`, goes behind a `Buffer` in the same `ServiceBuilder` or tuple:
+            /// `.layer((BufferLayer::new(16), RateLimitLayer::new(..)))`.
+            ///
+            /// An error of a call is a failed attempt, also that of `LoadShed`. Waiting for `poll_ready` is none: after 2 s at
+            /// most, the message is given back with a warning, and comes again. An error or a panic of `poll_ready` ends the run.
+            ///
+            /// Behind `Buffer` or `Retry`, the call has begun: waiting counts towards [`Self::attempt_timeout`], and goes on
+            /// after a stop. So prefer [`Self::rate_limit`] to `RateLimit`.
             #[doc(alias = "middleware")]
             pub fn layer<L>(mut self, layer: L) -> Self
             where
                 L: Layer<Next<I>> + Send + Sync + 'static,
                 L::Service: Service<I, Response = Handled, Error: Into<HandlerError>, Future: Send + 'static>
-                    + Send
-                    + 'static,
+                    + CloneSendSync,
             {
                 self.intake.layers.push(Box::new(move |inner| inner.inside(&layer)));
                 self
@@ -193,16 +200,14 @@ macro_rules! worker {
                 fn dead_letters(topic: impl Name);
                 /// Starts at most so many attempts in each period, in this worker.
                 fn rate_limit(starts: u32, period: Duration);
-                /// Drops the future of a handler whose message goes to another member.
+                /// Drops the future of a handler whose message goes to another member. It has no effect on [`Self::run_blocking`].
                 fn cancel_when_lost(cancels: bool);
             }
             settings! { consumer of "ConsumerBuilder":
                 /// Limits how long this worker may be out of contact before others get its work. The default is 10 s.
                 fn session_timeout(timeout: Duration);
-                /// Sets how often what is done is committed. The default is 1 s.
-                fn commit_interval(interval: Duration);
             }
-            consumer_settings!();
+            consumer_settings!(intake.codecs);
 
             /// Calls the function once the worker has joined, before the first handler. Its argument commits, pauses partitions
             /// and reports a group's lag from any task. A group's member may have no partitions yet; to hold up all its work,
@@ -227,11 +232,11 @@ macro_rules! worker {
                 &self.plan.name
             }
 
-            /// The declared topic. With [`Self::topics`], messages come from others.
+            /// The declared topic. With [`Self::also`] or [`Self::topics`], messages come from others.
             #[doc(hidden)]
             #[must_use]
             pub fn topic(&self) -> &Topic<T> {
-                &self.intake.topic
+                &self.intake.codecs.declared
             }
 
             #[doc(hidden)]
@@ -263,13 +268,22 @@ worker! {
     /// const PAYMENTS: Topic<u64> = Topic::json("payments");
     ///
     /// async fn book(cents: Message<u64>) -> Result<(), HandlerError> {
-    ///     println!("{} has paid {}", cents.key_str()?, *cents);
+    ///     println!("{} has paid {}", cents.key_str()?, cents);
     ///     Ok(())
     /// }
     ///
     /// # async fn example(client: Client) -> qute_client::Result<()> {
     /// client.group(PAYMENTS, "books").run(book, shutdown_signal()).await?;
     /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// All topics of a member have one type:
+    ///
+    /// ```compile_fail,E0277
+    /// # use qute_client::{Client, Topic};
+    /// # fn example(client: Client) {
+    /// client.group(Topic::text("lines"), "books").also(Topic::bytes("photos"));
     /// # }
     /// ```
     Group
@@ -333,24 +347,24 @@ worker! {
 impl Client {
     /// Prepares a member of the consumer group with this name, which handles the messages of each key in order.
     #[doc(alias = "subscribe", alias = "group_id")]
-    pub fn group<T>(&self, topic: Topic<T>, name: impl Name) -> Group<T> {
-        let name = name.into_name();
-        let consumer = self.consumer(&topic).group(&name);
+    pub fn group<T>(&self, topic: impl Borrow<Topic<T>>, name: impl Name) -> Group<T> {
+        let (codecs, name) = (Codecs::new(topic.borrow()), name.into_name());
+        let consumer = self.consumer(&codecs.declared).group(&name);
         Group {
             plan: Plan::new(self, name, consumer),
-            intake: Intake::of_messages(topic),
+            intake: Intake::of_messages(codecs),
             state: (),
         }
     }
 
     /// Prepares a worker of the queue with this name, which handles jobs in no order.
     #[doc(alias = "jobs", alias = "worker")]
-    pub fn queue<T>(&self, topic: Topic<T>, name: impl Name) -> Queue<T> {
-        let name = name.into_name();
-        let consumer = self.consumer(&topic).queue(&name);
+    pub fn queue<T>(&self, topic: impl Borrow<Topic<T>>, name: impl Name) -> Queue<T> {
+        let (codecs, name) = (Codecs::new(topic.borrow()), name.into_name());
+        let consumer = self.consumer(&codecs.declared).queue(&name);
         Queue {
             plan: Plan::new(self, name, consumer),
-            intake: Intake::of_messages(topic),
+            intake: Intake::of_messages(codecs),
             state: (),
         }
     }
@@ -362,6 +376,8 @@ impl<T, S, I> Group<T, S, I> {
         fn order_by(order: OrderBy);
     }
     settings! { consumer of "ConsumerBuilder":
+        /// Sets how often what is done is committed. The default is 1 s.
+        fn commit_interval(interval: Duration);
         /// Makes this a static member, whose successor of the same name gets the same partitions.
         fn instance(name: impl Name);
         /// Limits how long the handlers may take to finish a partition that a rebalance revokes. The default is 30 s.
@@ -393,9 +409,7 @@ impl<T: Send, S> Group<T, S> {
         H::Future: Send,
         R: IntoIterator<Item = Record> + 'static,
     {
-        let handler = handler.into_service(self.state, |results| Handled {
-            results: Vec::from_iter(results),
-        });
+        let handler = handler.into_service(self.state, Handled::with_results, Seal);
         let run = self.intake.run(self.plan, Mode::Transform, handler, stop);
         run.await
     }

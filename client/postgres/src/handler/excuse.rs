@@ -95,6 +95,7 @@ pub(super) async fn postpone(cause: HandlerError) -> HandlerError {
 }
 
 /// As a layer, `S` is `()`.
+#[derive(Clone)]
 pub(super) struct Excuses<S> {
     pub(super) setbacks: Arc<Setbacks>,
     pub(super) attempt_timeout: Duration,
@@ -113,7 +114,7 @@ impl<S> Layer<S> for Excuses<()> {
     }
 }
 
-impl<T> Service<Message<T>> for Excuses<Next<Message<T>>> {
+impl<T: Send + 'static> Service<Message<T>> for Excuses<Next<Message<T>>> {
     type Response = Handled;
     type Error = HandlerError;
     type Future = BoxFuture<'static, Result<Handled, HandlerError>>;

@@ -127,12 +127,15 @@ async fn attempt(
     ended.unwrap_or_else(|_| Err(LateHandler::new(limit, stall, false).into()))
 }
 
+/// [`on_thread`] was awaited outside the task of its attempt.
+#[derive(Debug, thiserror::Error)]
+#[error("the call of a blocking handler must not be moved to another task")]
+pub(crate) struct CallMoved;
+
 /// Does the work on a thread of the run. It has to be awaited by a handler of [`Consumer::run_with_threads`].
 pub(crate) async fn on_thread(work: Work) -> Result<(), HandlerError> {
     let Ok(Attempt { pool, running }) = ATTEMPT.try_with(Attempt::clone) else {
-        return Err(
-            "a layer around a blocking handler must not move the call to another task".into(),
-        );
+        return Err(CallMoved.into());
     };
     let running = running.lock_owned().await;
     let call = pool.spawn(otel::in_current_span(move || {

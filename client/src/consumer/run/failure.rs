@@ -15,6 +15,11 @@ use crate::record::ConsumedRecord;
 use crate::retry::{HandlerError, Retry, retry_of, with_causes};
 use crate::trace;
 
+/// A batch has not reached its handler, because one of its values does not decode.
+#[derive(Debug, thiserror::Error)]
+#[error("a value of the batch does not decode")]
+pub(crate) struct Undecoded;
+
 impl Run {
     /// No handler may see this record.
     pub(super) fn refuse(&mut self, delivery: Delivery, cause: Error) {
@@ -40,6 +45,14 @@ impl Run {
     }
 
     pub(super) fn try_again(&mut self, mut job: Job<OpenRecord>, error: HandlerError) {
+        if error.is::<Undecoded>() {
+            // It was no attempt. The record that is the cause fails again when it is alone.
+            job.attempts.count -= 1;
+            return match self.is_running() {
+                true => self.schedule.split(job, env::now()),
+                false => self.schedule.done(job, env::now()),
+            };
+        }
         let retry = match self.consumer.shared.closing.is_cancelled() {
             // The close can be the cause, and no dead letter could be written.
             true => Retry::Release,

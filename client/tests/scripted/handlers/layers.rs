@@ -4,15 +4,18 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::mpsc;
 use std::task::{Context, Poll};
 
-use qute_client::{Handled, Message, Next};
+use qute_client::{Handled, Message, Next, Position};
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tower::buffer::BufferLayer;
 use tower::layer::layer_fn;
-use tower::limit::{ConcurrencyLimitLayer, RateLimitLayer};
+use tower::limit::{ConcurrencyLimitLayer, GlobalConcurrencyLimitLayer, RateLimitLayer};
 use tower::load_shed::LoadShedLayer;
 use tower::timeout::TimeoutLayer;
 use tower::util::MapRequestLayer;
 use tower::{Service, ServiceBuilder, ServiceExt as _, service_fn};
+use tracing::subscriber::NoSubscriber;
+use tracing::{Dispatch, Event, Level, Metadata, span};
 
 use super::typed::{ORDERS, Sum, add, letters, with_values};
 use super::*;
@@ -70,29 +73,198 @@ async fn concurrency_limit_holds_for_the_whole_worker_also_behind_a_buffer() {
     assert_eq!(load.peak.load(SeqCst), 2);
 }
 
+/// A layer that is not ready until its semaphore gets a permit.
+fn closed_gate() -> (GlobalConcurrencyLimitLayer, Arc<Semaphore>) {
+    let permits = Arc::new(Semaphore::new(0));
+    let gate = GlobalConcurrencyLimitLayer::with_semaphore(Arc::clone(&permits));
+    (gate, permits)
+}
+
 #[tokio::test(start_paused = true)]
-async fn waiting_for_a_rate_limit_costs_no_attempt_even_beyond_the_attempt_timeout() {
+async fn waiting_for_a_layer_costs_no_attempt_even_beyond_the_attempt_timeout() {
     for is_queue in [false, true] {
         let (cluster, client) = with_values(0..6, false).await;
-        let (load, stop) = (Arc::new(Load::default()), cluster.until_read_by(GROUP));
-        let limit = RateLimitLayer::new(1, LIMIT);
+        let (load, (gate, permits)) = (Arc::new(Load::default()), closed_gate());
+        let stop = async {
+            sleep(2 * LIMIT).await;
+            permits.add_permits(1);
+            cluster.until_read_by(GROUP).await;
+        };
         let report = if is_queue {
             let worker = client.queue(ORDERS, GROUP).state(Arc::clone(&load));
             let worker = worker.attempts_max(1).attempt_timeout(LIMIT / 2);
-            worker.layer(limit).run(take_a_second, stop).await
+            worker.layer(gate).run(take_a_second, stop).await
         } else {
-            // A service that is not `Clone` is a handler, too.
             let load = Arc::clone(&load);
-            let service = ServiceBuilder::new().layer(limit);
+            let service = ServiceBuilder::new().layer(gate);
             let service = service.service_fn(move |order| take_a_second(order, load.clone()));
             let worker = client.group(ORDERS, GROUP).attempts_max(1);
             worker.attempt_timeout(LIMIT / 2).run(service, stop).await
         };
         let report = report.unwrap();
         assert_eq!((report.handled, report.failed_attempts), (6, 0));
-        let starts = load.starts.lock();
-        assert!(starts[5] - starts[0] > 4 * LIMIT);
+        assert_eq!(load.peak.load(SeqCst), 1);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rate_limit_behind_a_buffer_holds_for_the_whole_worker() {
+    let (cluster, client) = with_values(0..6, false).await;
+    let load = Arc::new(Load::default());
+    let worker = client.queue(ORDERS, GROUP).state(Arc::clone(&load));
+    let worker = worker.layer((BufferLayer::new(16), RateLimitLayer::new(1, 10 * SECOND)));
+    let run = worker.run(take_a_second, cluster.until_read_by(GROUP));
+    assert_eq!(run.await.unwrap().handled, 6);
+    let starts = load.starts.lock();
+    assert!(starts[5] - starts[0] > 40 * SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn message_that_is_given_back_leaves_no_claim_on_a_shared_limit() {
+    let (cluster, client) = with_values([7], false).await;
+    let ((gate, permits), (opened, control)) = (closed_gate(), tokio::sync::oneshot::channel());
+    let worker = || client.queue(ORDERS, GROUP).state(Sum::default());
+    let idle = worker().layer(gate.clone());
+    let idle = idle.on_open(|control| opened.send(control).unwrap());
+    let stop = async {
+        let control = control.await.unwrap();
+        sleep(SECOND).await;
+        control.pause(ORDERS);
+        sleep(LIMIT).await;
+        permits.add_permits(1);
+        assert_eq!(permits.available_permits(), 1);
+        let other = worker().layer(gate).run(add, cluster.until_read_by(GROUP));
+        assert_eq!(timeout(LIMIT, other).await.unwrap().unwrap().handled, 1);
+    };
+    let report = idle.run(add, stop).await.unwrap();
+    assert_eq!((report.handled, report.interrupted), (0, 1));
+}
+
+/// Counts the warnings about layers that are not ready.
+struct Warnings(Sum);
+
+impl tracing::Subscriber for Warnings {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        metadata.is_event() && *metadata.level() == Level::WARN
+    }
+    fn event(&self, event: &Event<'_>) {
+        event.record(
+            &mut |_: &tracing::field::Field, value: &dyn std::fmt::Debug| {
+                let is_meant = format!("{value:?}").starts_with("a layer is not ready");
+                self.0.fetch_add(is_meant.into(), SeqCst);
+            },
+        );
+    }
+    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
+        span::Id::from_u64(1)
+    }
+    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
+    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
+    fn enter(&self, _: &span::Id) {}
+    fn exit(&self, _: &span::Id) {}
+}
+
+#[tokio::test(start_paused = true)]
+async fn layer_that_is_never_ready_is_warned_of_once_a_minute() {
+    // With a single dispatcher, the thread of another test could turn the warning off for all.
+    let _second = Dispatch::new(NoSubscriber::new());
+    let warnings = Sum::default();
+    let _default = tracing::subscriber::set_default(Warnings(Arc::clone(&warnings)));
+    let (_cluster, client) = with_values(0..6, false).await;
+    let worker = client.group(ORDERS, GROUP).state(Sum::default());
+    let run = worker.layer(closed_gate().0).run(add, sleep(90 * SECOND));
+    assert_eq!((run.await.unwrap().handled, warnings.load(SeqCst)), (0, 2));
+}
+
+/// How a layer gets the service that its future calls.
+#[derive(Debug, Clone, Copy)]
+enum Habit {
+    OneshotOfClone,
+    Replace,
+    CallOfClone,
+}
+
+/// A layer that looks something up for a second before it calls on.
+#[derive(Clone)]
+struct LookUp(Next<Order>, Habit);
+
+impl Service<Order> for LookUp {
+    type Response = Handled;
+    type Error = HandlerError;
+    type Future = <Next<Order> as Service<Order>>::Future;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), HandlerError>> {
+        self.0.poll_ready(cx)
+    }
+
+    fn call(&mut self, order: Order) -> Self::Future {
+        let Self(mut next, habit) = self.clone();
+        if matches!(habit, Habit::Replace) {
+            std::mem::swap(&mut next, &mut self.0);
+        }
+        Box::pin(async move {
+            sleep(SECOND).await;
+            match habit {
+                Habit::OneshotOfClone => next.oneshot(order).await,
+                Habit::Replace | Habit::CallOfClone => next.call(order).await,
+            }
+        })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn layers_that_clone_their_inner_service_run_concurrently_above_other_layers() {
+    for habit in [Habit::OneshotOfClone, Habit::Replace, Habit::CallOfClone] {
+        let (cluster, client) = with_values(0..8, false).await;
+        let load = Arc::new(Load::default());
+        let worker = client.group(ORDERS, GROUP).state(Arc::clone(&load));
+        let worker = worker.layer(layer_fn(move |next| LookUp(next, habit)));
+        let worker = worker.layer(ConcurrencyLimitLayer::new(8)).attempts_max(1);
+        let run = worker.run(take_a_second, cluster.until_read_by(GROUP));
+        let handled = run.await.unwrap().handled;
+        assert_eq!((handled, load.peak.load(SeqCst)), (8, 8), "{habit:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn transform_lacks_only_the_results_of_messages_that_a_layer_skips() {
+    let (cluster, client) = with_values(1..=4, false).await;
+    let only_even = layer_fn(|next: Next<Order>| {
+        service_fn(move |order: Order| {
+            let is_even = order.is_multiple_of(2);
+            let called = next.clone().oneshot(order);
+            async move {
+                match is_even {
+                    true => called.await,
+                    false => Ok(Handled::skipped()),
+                }
+            }
+        })
+    });
+    let copy = async |order: Order| anyhow::Ok([Record::to(RESULTS).value(format!("{order}"))]);
+    let worker = client.group(ORDERS, GROUP).layer(only_even);
+    let run = worker.until(Position::End).transform(copy, pending());
+    assert_eq!(run.await.unwrap().handled, 4);
+    let results = cluster.records(RESULTS);
+    let values = results.iter().map(|record| record.value_str().unwrap());
+    assert_eq!(Vec::from_iter(values), ["2", "4"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn layer_that_spawns_a_blocking_call_ends_the_run_without_dead_letters() {
+    let (cluster, client) = with_values(1..=3, false).await;
+    let spawning = layer_fn(|next: Next<Order>| {
+        service_fn(move |order: Order| {
+            let task = tokio::spawn(next.clone().oneshot(order));
+            async { task.await.unwrap().map_err(|_| "it has failed") }
+        })
+    });
+    let worker = client.group(ORDERS, GROUP).layer(spawning);
+    let worker = worker.attempts_max(1).dead_letters(DEAD);
+    let run = worker.run_blocking(|_: Order| anyhow::Ok(()), sleep(LIMIT));
+    let error = run.await.unwrap_err();
+    assert!(error.message().contains("another task"), "{error}");
+    assert_eq!(letters(&cluster), []);
 }
 
 #[tokio::test(start_paused = true)]
@@ -100,7 +272,7 @@ async fn stop_and_close_do_not_wait_for_a_layer_that_is_not_ready() {
     for closes in [false, true] {
         let (_cluster, client) = with_values(0..6, false).await;
         let worker = client.queue(ORDERS, GROUP).state(Sum::default());
-        let worker = worker.layer(RateLimitLayer::new(1, 60 * LIMIT));
+        let worker = worker.layer(closed_gate().0);
         let (began, stop) = (Instant::now(), if closes { LIMIT } else { 5 * SECOND });
         let (report, ()) = tokio::join!(worker.run(add, sleep(stop)), async {
             if closes {
@@ -109,7 +281,7 @@ async fn stop_and_close_do_not_wait_for_a_layer_that_is_not_ready() {
             }
         });
         let report = report.unwrap();
-        assert_eq!((report.handled, report.failed_attempts), (1, 0));
+        assert_eq!((report.handled, report.failed_attempts), (0, 0));
         assert!(began.elapsed() < 10 * SECOND);
     }
 }
@@ -124,7 +296,7 @@ async fn messages_that_wait_for_a_layer_do_not_hold_up_a_rebalance() {
         producer.send(record).await.unwrap();
     }
     let worker = || client.group(ORDERS, GROUP).state(Sum::default());
-    let limited = worker().layer(RateLimitLayer::new(1, 60 * LIMIT));
+    let limited = worker().layer(closed_gate().0);
     let (_, second) = tokio::join!(limited.run(add, sleep(LIMIT)), async {
         sleep(SECOND).await;
         worker().run(add, sleep(15 * SECOND)).await
@@ -175,7 +347,7 @@ async fn failures_keep_their_meaning_through_layers_that_box_errors() {
 /// A layer that calls once more after an error.
 fn twice(
     next: Next<Order>,
-) -> impl Service<Order, Response = Handled, Error = HandlerError, Future: Send> + Send {
+) -> impl Service<Order, Response = Handled, Error = HandlerError, Future: Send> + Clone {
     service_fn(move |order: Order| {
         let (first, second) = (next.clone().oneshot(order.clone()), next.clone());
         async move {
@@ -220,10 +392,12 @@ async fn panic_of_a_layer_fails_only_its_message() {
     assert_eq!((sum.load(SeqCst), letters(&cluster).len()), (4, 1));
 }
 
-/// It serves so many calls, each after its own `poll_ready`, and then breaks.
+/// It serves three calls, each after its own `poll_ready`, and then breaks.
+#[derive(Clone)]
 struct Breaking {
     next: Next<Order>,
-    calls_left: u32,
+    calls: Sum,
+    panics: bool,
     is_ready: bool,
 }
 
@@ -233,7 +407,8 @@ impl Service<Order> for Breaking {
     type Future = <Next<Order> as Service<Order>>::Future;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), HandlerError>> {
-        self.is_ready = self.calls_left > 0;
+        self.is_ready = self.calls.load(SeqCst) < 3;
+        assert!(self.is_ready || !self.panics);
         match self.is_ready {
             true => self.next.poll_ready(cx),
             false => Poll::Ready(Err("the pool is closed".into())),
@@ -242,35 +417,40 @@ impl Service<Order> for Breaking {
 
     fn call(&mut self, order: Order) -> Self::Future {
         assert!(std::mem::take(&mut self.is_ready));
-        self.calls_left -= 1;
+        self.calls.fetch_add(1, SeqCst);
         self.next.call(order)
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn layer_that_breaks_ends_the_run_and_leaves_its_messages_to_the_next() {
-    for is_buffered in [false, true] {
+    for stack in ["shed", "buffered", "buffered in one layer", "panicking"] {
         let (cluster, client) = with_values(1..=10, false).await;
-        let sum = Sum::default();
+        let (sum, panics) = (Sum::default(), stack == "panicking");
         let worker = || {
             let worker = client.queue(ORDERS, GROUP).state(Arc::clone(&sum));
             worker.attempts_max(1).dead_letters(DEAD)
         };
-        let outer = match is_buffered {
-            true => worker().layer(BufferLayer::new(8)),
-            false => worker().layer(LoadShedLayer::new()),
-        };
-        let broken = outer.layer(layer_fn(|next| Breaking {
+        let breaking = layer_fn(move |next| Breaking {
             next,
-            calls_left: 3,
+            calls: Sum::default(),
+            panics,
             is_ready: false,
-        }));
+        });
+        let broken = match stack {
+            "shed" => worker().layer(LoadShedLayer::new()).layer(breaking),
+            "buffered" => worker().layer(BufferLayer::new(16)).layer(breaking),
+            "buffered in one layer" => worker().layer((BufferLayer::new(16), breaking)),
+            _ => worker().layer(breaking),
+        };
         let error = timeout(LIMIT, broken.run(add, pending())).await;
-        let error = error.unwrap().unwrap_err();
+        let error = error.expect(stack).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::HandlerFailed);
-        assert!(error.message().contains("the pool is closed"), "{error}");
+        let cause = if panics { "panicked" } else { "pool is closed" };
+        assert!(error.message().contains(cause), "{stack}: {error}");
         let run = worker().run(add, cluster.until_read_by(GROUP));
-        assert_eq!((run.await.unwrap().handled, sum.load(SeqCst)), (7, 55));
+        let handled = run.await.unwrap().handled;
+        assert_eq!((handled, sum.load(SeqCst)), (7, 55), "{stack}");
     }
 }
 

@@ -4,7 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use futures::StreamExt as _;
 use qute_client::testing::received;
-use qute_client::{ClientConfig, Codec, Group, Message, Position, Queue, RunEnd, Topic, TopicSpec};
+use qute_client::{
+    ClientConfig, Codec, Group, Message, Position, Queue, RunEnd, Topic, TopicSpec, Topics,
+};
 use tokio::time::Instant;
 
 use super::*;
@@ -231,6 +233,94 @@ async fn batch_with_a_value_that_does_not_decode_loses_only_that_one() {
         assert_eq!(*batches.lock(), [vec![1, 2, 3], vec![4], vec![6]]);
         assert_eq!(letters(&cluster)[0].0, "tea");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn value_that_does_not_decode_costs_the_rest_of_its_batch_no_attempt() {
+    async fn fail_once(orders: Vec<Message<u64>>) -> Result<(), &'static str> {
+        let is_first = orders.iter().any(|order| order.attempt() == 1);
+        if is_first { Err("busy") } else { Ok(()) }
+    }
+    for is_queue in [false, true] {
+        let (cluster, client) = with_values(["1", "tea", "3"], false).await;
+        let stop = cluster.until_read_by(GROUP);
+        let report = if is_queue {
+            let worker = client.queue(ORDERS, GROUP).batches(3, SECOND);
+            let worker = worker.attempts_max(2).dead_letters(DEAD);
+            worker.run(fail_once, stop).await
+        } else {
+            let worker = client.group(ORDERS, GROUP).batches(3, SECOND);
+            let worker = worker.attempts_max(2).dead_letters(DEAD);
+            worker.run(fail_once, stop).await
+        };
+        let report = report.unwrap();
+        assert_eq!((report.handled, report.failed_attempts), (2, 3));
+        assert_eq!(letters(&cluster).len(), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn codec_that_asks_for_a_retry_gets_it() {
+    static CALLS: AtomicU64 = AtomicU64::new(0);
+    struct Loading;
+    impl Codec<u64> for Loading {
+        fn encode(&self, value: &u64) -> Result<Vec<u8>, HandlerError> {
+            Ok(value.to_string().into())
+        }
+        fn decode(&self, bytes: &[u8]) -> Result<u64, HandlerError> {
+            match CALLS.fetch_add(1, SeqCst) {
+                0 => Err(Failure::retry_after(LIMIT, "no schema yet").into()),
+                _ => Ok(str::from_utf8(bytes)?.parse()?),
+            }
+        }
+    }
+    let (cluster, client) = with_values(["7", "tea"], true).await;
+    let (sum, began) = (Sum::default(), Instant::now());
+    let worker = client.group(Topic::new(TOPIC, &Loading), GROUP);
+    let worker = worker.state(Arc::clone(&sum)).dead_letters(DEAD);
+    worker.run(add, cluster.until_read_by(GROUP)).await.unwrap();
+    assert!(began.elapsed() >= LIMIT);
+    assert_eq!((sum.load(SeqCst), CALLS.load(SeqCst)), (7, 3));
+    assert_eq!(letters(&cluster)[0].0, "tea");
+}
+
+#[tokio::test(start_paused = true)]
+async fn further_topic_keeps_its_own_codec() {
+    static PLAIN: Topic<String> = Topic::text(TOPIC);
+    const QUOTED: Topic<String> = Topic::json(RESULTS);
+    let (_cluster, client) = with_values(["tea"], false).await;
+    let producer = client.producer(ProducerConfig::default()).unwrap();
+    let record = QUOTED.record(&"tea".into()).unwrap();
+    producer.send(record).await.unwrap();
+    let pattern = Topics::matching(|name| name == TOPIC);
+    for reader in [client.reader(&PLAIN), client.reader(&PLAIN).topics(pattern)] {
+        let lines = reader.also(QUOTED).until(Position::End).open();
+        let lines = lines.await.unwrap().map(|line| line.unwrap().into_value());
+        assert_eq!(lines.collect::<Vec<_>>().await, ["tea", "tea"]);
+    }
+    let check = async |line: Message<String>| (*line == "tea").then_some(()).ok_or("no tea");
+    let worker = client.group(&PLAIN, GROUP).also(QUOTED).attempts_max(1);
+    let run = worker.until(Position::End).run(check, pending());
+    assert_eq!(run.await.unwrap().handled, 2);
+    let mixed = client.reader(&PLAIN).topics((TOPIC, 0).into()).also(QUOTED);
+    assert_eq!(mixed.open().await.unwrap_err().kind(), ErrorKind::Invalid);
+}
+
+#[tokio::test(start_paused = true)]
+async fn ensured_topic_is_created_once_and_then_left_as_it_is() {
+    let (admin, name) = (Cluster::new().client().admin(), String::from(TOPIC));
+    for partitions in [2, 5] {
+        let ensured = admin.ensure_topic(TopicSpec::new(ORDERS).partitions(partitions));
+        assert_eq!(ensured.await.unwrap().partitions.len(), 2);
+    }
+    let wrong = admin.ensure_topic(TopicSpec::new("no name")).await;
+    assert_eq!(wrong.unwrap_err().kind(), ErrorKind::Invalid);
+    let topic = ORDERS;
+    assert_eq!(admin.describe_topic(&topic).await.unwrap().name, name);
+    assert_eq!(admin.describe_topic(&name).await.unwrap().name, name);
+    admin.delete_topic(name).await.unwrap();
+    let gone = admin.describe_topic(ORDERS).await.unwrap_err();
+    assert_eq!(gone.kind(), ErrorKind::NotFound);
 }
 
 #[tokio::test(start_paused = true)]

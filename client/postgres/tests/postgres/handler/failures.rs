@@ -156,7 +156,9 @@ async fn busy_pool_uses_up_no_attempt_even_under_a_timeout_layer() -> Result<()>
     let ignore_errors =
         tower::util::MapResultLayer::new(move |result: Result<_, qute_client::HandlerError>| {
             counter.add_permits(result.is_err().into());
-            Ok::<_, qute_client::HandlerError>(result.unwrap_or_default())
+            Ok::<_, qute_client::HandlerError>(
+                result.unwrap_or_else(|_| qute_client::Handled::skipped()),
+            )
         });
     let queue = shop
         .queue()

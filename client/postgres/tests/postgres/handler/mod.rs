@@ -122,7 +122,7 @@ impl Shop {
     }
 
     fn queue(&self) -> Queue<i64> {
-        self.client.queue(NUMBERS, GROUP).commit_interval(QUICKLY)
+        self.client.queue(NUMBERS, GROUP)
     }
 
     /// Each of its connections runs these statements first.

@@ -297,7 +297,7 @@ async fn table_stays_bounded_behind_a_delayed_job_and_that_job_still_runs() -> R
                 HAS_RUN.fetch_or(*number == -2, SeqCst);
                 match *number % 2 {
                     0 => inner.ready().await?.call(number).await,
-                    _ => Ok::<_, HandlerError>(Handled::default()),
+                    _ => Ok::<_, HandlerError>(Handled::skipped()),
                 }
             }
         })
