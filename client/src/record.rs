@@ -342,7 +342,7 @@ pub struct Written {
 }
 
 /// A record that was read. Key and value share the memory of the batch they came in.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Eq)]
 #[non_exhaustive]
 pub struct ConsumedRecord {
     /// The name of the topic.
@@ -365,6 +365,33 @@ pub struct ConsumedRecord {
     pub attempt: u32,
     /// The checksum of its batch, which is part of its fingerprint (S38).
     pub(crate) batch_crc: u32,
+}
+
+/// Compares the public fields. A record stays the same in another batch, such as that of a table's snapshot.
+impl PartialEq for ConsumedRecord {
+    fn eq(&self, other: &Self) -> bool {
+        let Self {
+            topic,
+            partition,
+            offset,
+            timestamp_ms,
+            broker_time_ms,
+            key,
+            value,
+            headers,
+            attempt,
+            batch_crc: _,
+        } = other;
+        self.topic == *topic
+            && self.partition == *partition
+            && self.offset == *offset
+            && self.timestamp_ms == *timestamp_ms
+            && self.broker_time_ms == *broker_time_ms
+            && self.key == *key
+            && self.value == *value
+            && self.headers == *headers
+            && self.attempt == *attempt
+    }
 }
 
 impl ConsumedRecord {
