@@ -109,7 +109,7 @@ impl<'a> Active<'a> {
     pub(super) fn probe(&mut self) {
         if !std::mem::take(&mut self.has_answers) && self.failures().next().is_some() {
             let client = self.client.clone();
-            let probe = async move { Done::Probe(has_own_right(&client).await) };
+            let probe = async move { Done::Probe(has_own_right(&client).await.unwrap_or(true)) };
             spawn_in(&mut self.calls, probe);
         }
     }

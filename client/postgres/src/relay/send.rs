@@ -27,7 +27,7 @@ impl Obstacle {
         let text = error.to_string();
         match raw::code(error) {
             Code::UnknownTopic => Self::Missing(text),
-            Code::Denied if has_own_right(client).await => Self::Denied(text),
+            Code::Denied if has_own_right(client).await == Some(true) => Self::Denied(text),
             Code::Denied => Self::Outage(format!(
                 "{text}; the rows wait, because the relay may not read the group {GROUP} either, and so may have the wrong login"
             )),
@@ -37,12 +37,11 @@ impl Obstacle {
 }
 
 /// Whether a broker answers, and lets the relay read its group. It tells the trouble of one topic from that of the relay.
-pub(super) async fn has_own_right(client: &Client) -> bool {
+/// `None`: the broker answers, but is too old to tell.
+pub(super) async fn has_own_right(client: &Client) -> Option<bool> {
     let allowed = raw::allowed_operations(client, &[Resource::Group(GROUP)]).await;
-    allowed.is_ok_and(|it| {
-        it.iter()
-            .any(|bits| bits & 1 << Operation::Read as u32 != 0)
-    })
+    let may_read = |bits: &u32| bits & 1 << Operation::Read as u32 != 0;
+    allowed.map_or(Some(false), |it| it.first().map(may_read))
 }
 
 /// Brings the topic into the client's view, which follows its changes from then on.

@@ -144,6 +144,17 @@ async fn rows_of_a_missing_or_denied_topic_wait_and_stop_no_others() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn relay_keeps_its_lease_through_the_grace_with_brokers_that_tell_no_rights() -> Result<()> {
+    let shop = Shop::open(1).await?;
+    let _old = shop.inject(Fault::edit_metadata(Call::Metadata, |it| it.rights.clear()));
+    shop.commit([Record::to("missing")]).await?;
+    let _relay = Relay::with_grace(&shop.client, shop.db.pool.clone(), Duration::from_secs(12));
+    shop.until_rows(0).await?;
+    assert!(causes(&shop).await?[0].contains("does not exist"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn old_view_of_a_topic_sets_no_row_aside() -> Result<()> {
     let shop = Shop::open(1).await?;
     let small = TopicSpec::new("small").config("record_bytes_max", "1000");
