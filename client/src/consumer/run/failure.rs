@@ -90,13 +90,17 @@ impl Run {
     }
 
     /// Each record of a queue has its own history. `None` if one of them has failed for good.
-    fn pauses_in_queue(&self, job: &Job<OpenRecord>, retry: Retry) -> Option<Vec<Duration>> {
+    fn pauses_in_queue(&mut self, job: &Job<OpenRecord>, retry: Retry) -> Option<Vec<Duration>> {
         let (now, draw) = (env::now(), random());
         let pauses = job.records().map(|open| {
             let since = open
                 .delivery
                 .loan()
                 .and_then(|(loans, id)| loans.with(|it| it.loan(id)?.failing_since));
+            if retry == Retry::Release && since.is_some() {
+                self.releases.note(&open.delivery, job.began, now);
+            }
+            let since = since.map(|since| self.releases.deduct(&open.delivery, since));
             let mut attempts = self.policy.resumed(open.delivery.attempt, since);
             self.policy.pause(&mut attempts, retry, now, draw)
         });

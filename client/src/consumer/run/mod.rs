@@ -13,6 +13,7 @@
 //! | `pace.rs` | the rate limit (pure) |
 //! | `job.rs` | the states and the tasks of jobs |
 //! | `failure.rs` | retries, dead letters and parked jobs |
+//! | `releases.rs` | the time in which jobs of a queue were only released (pure) |
 //! | `late.rs` | handlers that go on after their time is up |
 //! | `blocking.rs` | handlers that are plain functions |
 //! | `threads.rs` | `async` handlers that block nevertheless |
@@ -35,6 +36,7 @@ mod job;
 mod late;
 mod pace;
 mod policy;
+mod releases;
 mod schedule;
 #[cfg(test)]
 mod tests;
@@ -233,6 +235,7 @@ struct Run {
     /// A task for each late handler that has a slot and no job any more. It returns the handler if that becomes overdue.
     late: JoinSet<Option<(LateHandler, Error)>>,
     pace: Option<Pace>,
+    releases: releases::Releases,
     report: RunReport,
     failure_warnings: WarningLimit,
     pause_warnings: WarningLimit,
@@ -263,6 +266,7 @@ impl Run {
             inline: Inline::default(),
             tasks: JoinSet::new(),
             late: JoinSet::new(),
+            releases: releases::Releases::default(),
             report: RunReport::default(),
             failure_warnings: WarningLimit::default(),
             pause_warnings: WarningLimit::default(),

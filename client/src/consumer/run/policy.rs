@@ -120,7 +120,7 @@ impl RunPolicy {
     }
 
     /// Limits how long a record is retried before it fails permanently. The default is an hour, because only its own key
-    /// waits. With zero, each record has one attempt.
+    /// waits. With zero, each record has one attempt. Time in which the run only releases the record does not count.
     #[must_use]
     pub fn retry_for(mut self, limit: Duration) -> Self {
         self.retry_for = env::capped(limit);
@@ -256,7 +256,7 @@ impl RunPolicy {
         let mut attempts = Attempts {
             count,
             since,
-            backoff: None,
+            ..Attempts::default()
         };
         // The back-off doubles, so it is at its limit by then.
         for _ in 1..count.min(64) {
@@ -276,6 +276,9 @@ impl RunPolicy {
         match retry {
             Retry::Release => {
                 attempts.count = attempts.count.saturating_sub(1);
+                if let (Some(since), Some(due)) = (&mut attempts.since, &mut attempts.due) {
+                    *since += now - std::mem::replace(due, now);
+                }
                 Some(Duration::ZERO)
             }
             Retry::Never => None,
@@ -290,7 +293,9 @@ impl RunPolicy {
                 let left = self.retry_for.saturating_sub(now - since);
                 let pause = self.next_pause(attempts, draw);
                 // The last attempt comes when the limit ends.
-                (!left.is_zero()).then(|| pause.min(left))
+                let pause = pause.min(left);
+                attempts.due = Some(now + pause);
+                (!left.is_zero()).then_some(pause)
             }
         }
     }

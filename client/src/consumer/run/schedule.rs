@@ -48,8 +48,10 @@ pub(super) enum QueueId {
 pub(super) struct Attempts {
     /// How many have begun.
     pub(super) count: u32,
-    /// When the first of them failed.
+    /// When the first of them failed, plus the time in which the job was only released.
     pub(super) since: Option<Instant>,
+    /// When the latest of them was due, if one has failed before it.
+    pub(super) due: Option<Instant>,
     pub(super) backoff: Option<Backoff>,
 }
 
