@@ -5,6 +5,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use qute_proto::batch::{DEAD_LETTER_IN, DEAD_LETTER_PREFIX, RECORD_BYTES_MAX};
+use qute_proto::v1::Fingerprint;
 
 use crate::record::{ConsumedRecord, Name, Record};
 use crate::retry::with_causes;
@@ -14,6 +15,8 @@ const PARTITION: &str = "qute-dead-letter-partition";
 const OFFSET: &str = "qute-dead-letter-offset";
 const ERROR: &str = "qute-dead-letter-error";
 const ATTEMPTS: &str = "qute-dead-letter-attempts";
+/// `topic/timestamp/partition/offset/broker time/checksum` of the record that failed first.
+pub(crate) const ID: &str = "qute-dead-letter-id";
 const ERROR_BYTES_MAX: usize = 1024;
 
 /// Builds records for a dead-letter topic. They keep the failed record's key, value, headers and
@@ -27,6 +30,7 @@ const ERROR_BYTES_MAX: usize = 1024;
 /// | `qute-dead-letter-error` | the error, at most 1 KiB |
 /// | `qute-dead-letter-attempts` | how often it was tried |
 /// | `qute-dead-letter-in` | the dead-letter topic |
+/// | `qute-dead-letter-id` | what identifies the original, if there is room; a redrive keeps this header |
 ///
 /// A dead letter that fails again keeps its first origin; the error is replaced, and the attempts
 /// add up. A copy of it in a third topic is a record of that topic, and gets a new origin.
@@ -107,6 +111,10 @@ impl DeadLetter {
         let before = failed.dead_letter_origin();
         let before = before.filter(|origin| !origin.is_copy || origin.topic == *failed.topic);
         let earlier = before.as_ref().map_or(0, |origin| origin.attempts);
+        let id = match before.is_some() || failed.original().is_some() {
+            true => failed.text_of(ID).map(str::to_owned),
+            false => Some(failed.id()),
+        };
         let (topic, partition, offset) = match before {
             Some(origin) => (origin.topic, origin.partition, origin.offset),
             None => (failed.topic.to_string(), failed.partition, failed.offset),
@@ -128,7 +136,14 @@ impl DeadLetter {
         };
         let room = RECORD_BYTES_MAX.saturating_sub(completed("").as_batch_record(0).size_bytes());
         let error = error.to_string();
-        completed(&error[..error.floor_char_boundary(ERROR_BYTES_MAX.min(room))])
+        let letter = completed(&error[..error.floor_char_boundary(ERROR_BYTES_MAX.min(room))]);
+        let counted_bytes = letter.as_batch_record(0).counted_bytes();
+        let fits = |identified: &Record| {
+            let record = identified.as_batch_record(0);
+            record.check().is_ok() && record.counted_bytes() == counted_bytes
+        };
+        let identified = id.map(|id| letter.clone().header(ID, id));
+        identified.filter(fits).unwrap_or(letter)
     }
 }
 
@@ -148,10 +163,7 @@ impl ConsumedRecord {
     /// Returns the origin and error of a dead letter; `None` for other records.
     #[must_use]
     pub fn dead_letter_origin(&self) -> Option<DeadLetterOrigin> {
-        let text = |name: &str| {
-            let header = self.headers.iter().find(|header| header.name == name)?;
-            std::str::from_utf8(header.value.as_deref()?).ok()
-        };
+        let text = |name| self.text_of(name);
         Some(DeadLetterOrigin {
             topic: text(TOPIC)?.to_owned(),
             partition: text(PARTITION)?.parse().ok()?,
@@ -160,6 +172,36 @@ impl ConsumedRecord {
             attempts: text(ATTEMPTS)?.parse().ok()?,
             is_copy: text(DEAD_LETTER_IN).is_some_and(|topic| topic != &*self.topic),
         })
+    }
+
+    /// The partition and the fingerprint of the record that this one repeats, if it is a dead letter that has returned to its
+    /// topic. A record of another topic or time has only inherited the header.
+    pub(crate) fn original(&self) -> Option<(u32, Fingerprint)> {
+        let id = self.text_of(ID)?;
+        let numbers = id.strip_prefix(&format!("{}/{}/", self.topic, self.timestamp_ms))?;
+        let [partition, offset, time_ms, crc] = Vec::from_iter(numbers.split('/'))[..] else {
+            return None;
+        };
+        let number = |text: &str| text.parse().ok().filter(|number| *number < 1_u64 << 62);
+        let seen = Fingerprint::new(number(offset)?, number(time_ms)?, Some(crc.parse().ok()?));
+        Some((partition.parse().ok()?, seen)).filter(|_| seen.broker_time_ms > 0)
+    }
+
+    fn id(&self) -> String {
+        format!(
+            "{}/{}/{}/{}/{}/{}",
+            self.topic,
+            self.timestamp_ms,
+            self.partition,
+            self.offset,
+            self.broker_time_ms,
+            self.batch_crc
+        )
+    }
+
+    fn text_of(&self, name: &str) -> Option<&str> {
+        let header = self.headers.iter().find(|header| header.name == name)?;
+        std::str::from_utf8(header.value.as_deref()?).ok()
     }
 }
 
@@ -232,7 +274,7 @@ mod tests {
     fn dead_letter_that_fails_again_keeps_its_origin_and_adds_attempts() {
         let first = read(DeadLetter::to("dead").record(&failed(), &"one", 3));
         let again = DeadLetter::to("dead2").record(&first, &"two", 2);
-        assert_eq!(again.headers.len(), 7);
+        assert_eq!(again.headers.len(), 8);
         let origin = read(again).dead_letter_origin().unwrap();
         assert_eq!((origin.topic.as_str(), origin.offset), ("orders", 41));
         assert_eq!((origin.error.as_str(), origin.attempts), ("two", 5));

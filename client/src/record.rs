@@ -12,6 +12,7 @@ use serde::de::{DeserializeOwned, Error as _, Unexpected};
 #[cfg(feature = "json")]
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::dead_letter;
 use crate::env;
 use crate::retry::CodecError;
 
@@ -305,7 +306,7 @@ impl Record {
         let mut names = self.headers.iter().map(|header| header.name.as_str());
         if names
             .clone()
-            .any(|name| name.starts_with(DEAD_LETTER_PREFIX))
+            .any(|name| name.starts_with(DEAD_LETTER_PREFIX) && name != dead_letter::ID)
             && names.all(|name| name != DEAD_LETTER_IN)
             && let Some(source) = source().filter(|source| *source != self.topic)
         {
@@ -454,6 +455,10 @@ impl ConsumedRecord {
             timestamp: time_of(self.timestamp_ms),
             ..Record::to(topic)
         };
+        // A copy of a redriven record is new work.
+        if self.dead_letter_origin().is_none() {
+            copy.headers.retain(|header| header.name != dead_letter::ID);
+        }
         copy.mark_copy(|| Some(Arc::clone(&self.topic)));
         copy
     }

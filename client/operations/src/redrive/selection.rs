@@ -1,7 +1,7 @@
 //! Which dead letters a run takes. Pure.
 
-use qute_client::{ConsumedRecord, DeadLetterOrigin, Record};
-use qute_proto::batch::{DEAD_LETTER_PREFIX, RecordRef};
+use qute_client::{ConsumedRecord, DeadLetterOrigin, Record, raw};
+use qute_proto::batch::RecordRef;
 use serde::{Deserialize, Serialize};
 
 /// A letter has to match one item of each list that is not empty. Commits store this, so its meaning must not change.
@@ -54,11 +54,7 @@ impl<'a> Letter<'a> {
 
     /// The record as it was before it failed.
     pub(super) fn revived(&self, topic: &str) -> Record {
-        let mut record = self.record.copy_to(topic);
-        record
-            .headers
-            .retain(|header| !header.name.starts_with(DEAD_LETTER_PREFIX));
-        record
+        raw::revived(self.record, topic)
     }
 
     /// The size of that record.

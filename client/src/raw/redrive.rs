@@ -1,0 +1,24 @@
+//! Dead letters that return to their topics.
+
+use qute_proto::batch::DEAD_LETTER_PREFIX;
+use qute_proto::v1::Fingerprint;
+
+use crate::dead_letter::ID;
+use crate::record::{ConsumedRecord, Record};
+
+/// A dead letter's record as it was before it failed. In the topic of its origin, it also names its [`original`].
+#[must_use]
+pub fn revived(letter: &ConsumedRecord, topic: &str) -> Record {
+    let origin = letter.dead_letter_origin();
+    let returns = origin.is_some_and(|origin| origin.topic == topic);
+    let is_kept = |name: &str| !name.starts_with(DEAD_LETTER_PREFIX) || (returns && name == ID);
+    let mut record = letter.copy_to(topic);
+    record.headers.retain(|header| is_kept(&header.name));
+    record
+}
+
+/// The partition and the fingerprint of the record of the same topic that a redriven record repeats.
+#[must_use]
+pub fn original(record: &ConsumedRecord) -> Option<(u32, Fingerprint)> {
+    record.original()
+}
