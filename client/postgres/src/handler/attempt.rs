@@ -6,23 +6,26 @@
 //!
 //! The row comes first: it waits for any other transaction of the same record. The pruner replaces a row by a range in one
 //! transaction, so a snapshot that is taken after the insertion shows the range if the row was gone. That needs no lock.
+//! A redriven record then does the same for its original, so that the two have one effect.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use qute_client::raw;
 use qute_client::{Client, Failure, HandlerError, Message};
 use qute_proto::v1::Fingerprint;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tracing::warn;
 
 use super::call::Erased;
-use super::excuse::{Phase, Setbacks, place_of, postpone};
-use super::pool::{Pool, sqlstate};
-use super::pruner::{Recent, cluster_of, log_of};
-use super::table::{Account, BEGIN, only};
+use super::excuse::{Phase, Probe, Setbacks, place_of, postpone};
+use super::pool::{Pool, is_pool_timeout, sqlstate};
+use super::pruner::{Recent, cluster_of, log_of, topic_of};
+use super::span::Span;
+use super::table::{Account, BEGIN, Claim, SERVER, only};
 use super::warning::Warning;
 use crate::driver::{Parameter, Sql};
 use crate::error::{Error, Result};
@@ -43,6 +46,10 @@ const SETTINGS: &str = "
         WHERE name IN ('idle_in_transaction_session_timeout', 'statement_timeout', 'tcp_user_timeout')
         AND CASE vartype WHEN 'integer' THEN setting::bigint NOT BETWEEN 1 AND $1 END)";
 
+/// The longest wait for the database, before a handler begins or after it has timed out.
+pub(super) const PATIENCE_MAX: Duration = Duration::from_secs(10);
+const IDLE_MAX: Duration = Duration::from_secs(5);
+
 const ABORTED: &str = "25P02";
 const NO_CURSOR: &str = "34000";
 
@@ -61,7 +68,8 @@ pub(super) struct Worker<P: Pool> {
     lock_timeout: String,
     /// How long a call waits for the database before it gives its record back.
     patience: Duration,
-    idle: Mutex<Vec<P::Connection>>,
+    /// With the time of their last use, the latest last.
+    idle: Mutex<Vec<(Instant, P::Connection)>>,
     /// Whether transactions are `REPEATABLE READ` or stricter, so that their snapshot is older than their row.
     keeps_snapshots: AtomicBool,
     /// The connection that reads ranges for such transactions.
@@ -71,7 +79,8 @@ pub(super) struct Worker<P: Pool> {
 
 /// What the table says of a record.
 enum Standing {
-    New,
+    /// This server has its row now.
+    New(String),
     HasRow,
     InRange,
 }
@@ -117,12 +126,18 @@ impl<P: Pool> Worker<P> {
             skipped: AtomicU64::new(0),
             preamble: format!("{limits} {watch}; {CLAIM_WAIT}; {GUARD}"),
             lock_timeout,
-            patience: (attempt_timeout / 10).clamp(Duration::from_secs(3), Duration::from_secs(10)),
+            patience: (attempt_timeout / 10).clamp(Duration::from_secs(3), PATIENCE_MAX),
             idle: Mutex::default(),
             keeps_snapshots,
             reader: tokio::sync::Mutex::default(),
             outage_warning: Warning::default(),
         })
+    }
+
+    pub(super) fn close_idle_connections(&self) {
+        self.idle
+            .lock()
+            .retain(|(used, _)| used.elapsed() < IDLE_MAX);
     }
 
     /// Succeeds once the record's effect is durable, by this call or an earlier one.
@@ -170,12 +185,12 @@ impl<P: Pool> Worker<P> {
         let mut transaction = self
             .in_time(began, P::begin(&mut connection, &self.preamble))
             .await?;
-        let standing = self
-            .in_time(began, self.claim(&mut transaction, &account, record))
-            .await?;
+        let original = raw::original(message.record());
+        let claim = self.claim(&mut transaction, &account, record, original);
+        let standing = self.in_time(began, claim).await?;
         let (handled, commits) = match standing {
-            Standing::New => {
-                Phase::Handling(began.elapsed()).enter();
+            Standing::New(ref server) => {
+                Phase::Handling(began.elapsed(), server.clone()).enter();
                 let returned = handler.handle(&mut transaction, message, state).await;
                 // A failure stays the handler's, however slowly it is rolled back.
                 returned
@@ -194,14 +209,22 @@ impl<P: Pool> Worker<P> {
         };
         let ended = P::end(transaction, commits).await;
         if !ended.as_ref().is_err_and(|error| is_outage(error.code())) {
-            self.idle.lock().extend(P::release(connection));
+            let kept = P::release(connection).map(|kept| (Instant::now(), kept));
+            self.idle.lock().extend(kept);
         }
         handled?;
         match (standing, ended) {
-            (Standing::New, Ok(())) => self.recent.note(account, record.offset),
-            (Standing::New, Err(error)) => return Err(refused(error)),
+            (Standing::New(_), Ok(())) => self.recent.note(account.clone(), record.offset),
+            (Standing::New(_), Err(error)) => return Err(refused(error)),
             (Standing::HasRow, Err(error)) => return Err(Miss::Unavailable(error)),
             (Standing::HasRow | Standing::InRange, _) => _ = self.skipped.fetch_add(1, Relaxed),
+        }
+        if let Some((partition, _)) = original {
+            self.recent.revisit(&account);
+            self.recent.revisit(&Account {
+                partition,
+                ..account
+            });
         }
         Ok(())
     }
@@ -229,7 +252,7 @@ impl<P: Pool> Worker<P> {
                 *reader = Some(self.pool.open().await?);
             }
         }
-        let idle = std::iter::from_fn(|| self.idle.lock().pop()).find(P::is_open);
+        let idle = std::iter::from_fn(|| Some(self.idle.lock().pop()?.1)).find(P::is_open);
         match idle {
             Some(connection) => Ok(connection),
             None => self.pool.acquire().await,
@@ -241,15 +264,80 @@ impl<P: Pool> Worker<P> {
         sql: &mut dyn Sql,
         account: &Account,
         record: Fingerprint,
+        original: Option<(u32, Fingerprint)>,
     ) -> Result<Standing> {
-        let cluster = cluster_of(&self.client).await?;
-        let claim = account
-            .claim(sql, record, &cluster, &self.lock_timeout)
-            .await?;
+        // The original's row needs the short wait too.
+        let lock_timeout = original.map_or(&*self.lock_timeout, |_| "1s");
+        let (claim, candidates) = self.insert(sql, account, record, lock_timeout).await?;
         if claim.is_repeat {
             return Ok(Standing::HasRow);
         }
-        let candidates = if claim.keeps_snapshot {
+        for span in candidates {
+            if span
+                .covers(record, &log_of(&self.client, account).await?)
+                .await?
+            {
+                return Ok(Standing::InRange);
+            }
+        }
+        if let Some((partition, original)) = original {
+            let account = Account {
+                partition,
+                ..account.clone()
+            };
+            if self.claim_original(sql, &account, original).await? {
+                return Ok(Standing::HasRow);
+            }
+        }
+        Ok(Standing::New(claim.server))
+    }
+
+    /// Returns whether the original of a redriven record has had its effect.
+    async fn claim_original(
+        &self,
+        sql: &mut dyn Sql,
+        account: &Account,
+        original: Fingerprint,
+    ) -> Result<bool> {
+        let (claim, candidates) = self
+            .insert(sql, account, original, &self.lock_timeout)
+            .await?;
+        let topic = topic_of(&self.client, account).await?;
+        // A topic of the same name can have fewer partitions.
+        if claim.is_repeat || account.partition >= topic.partitions() {
+            return Ok(claim.is_repeat);
+        }
+        let log = topic.partition(account.partition);
+        for span in candidates {
+            match span.has_effect_of(original, &log).await? {
+                Some(true) => return Ok(true),
+                Some(false) => {}
+                None => warn!(
+                    group = &*account.group,
+                    topic = &*account.topic,
+                    partition = account.partition,
+                    offset = original.offset,
+                    "a redriven record is handled although its original may have had its effect: the log has lost the original, \
+                    or the table no longer has its gap"
+                ),
+            }
+        }
+        Ok(false)
+    }
+
+    /// Inserts a record's row. If that is new, it then reads the spans that can cover the record.
+    async fn insert(
+        &self,
+        sql: &mut dyn Sql,
+        account: &Account,
+        record: Fingerprint,
+        lock_timeout: &str,
+    ) -> Result<(Claim, Vec<Span>)> {
+        let cluster = cluster_of(&self.client).await?;
+        let claim = account.claim(sql, record, &cluster, lock_timeout).await?;
+        let candidates = if claim.is_repeat {
+            Vec::new()
+        } else if claim.keeps_snapshot {
             self.keeps_snapshots.store(true, Relaxed);
             let mut reader = self.reader.lock().await;
             // It is closed if this fails or is cancelled.
@@ -263,15 +351,15 @@ impl<P: Pool> Worker<P> {
         } else {
             account.candidates(sql, record).await?
         };
-        for span in candidates {
-            if span
-                .covers(record, &log_of(&self.client, account).await?)
-                .await?
-            {
-                return Ok(Standing::InRange);
-            }
-        }
-        Ok(Standing::New)
+        Ok((claim, candidates))
+    }
+}
+
+impl<P: Pool> Probe for Worker<P> {
+    fn server(&self) -> BoxFuture<'_, Option<String>> {
+        let ask =
+            async { only(self.pool.open().await?.script_rows(SERVER).await?)?.take::<String>() };
+        Box::pin(async move { timeout(self.patience, ask).await.ok()?.ok() })
     }
 }
 
@@ -281,7 +369,8 @@ fn judge(returned: Result<(), HandlerError>, checked: Result<()>) -> Result<(), 
         (Ok(()), Ok(())) => Ok(()),
         // What it has run since then is committed, and would be repeated.
         (_, Err(error)) if error.code() == Some(NO_CURSOR) => {
-            let cause = "the handler has ended its transaction by COMMIT or ROLLBACK: return `Ok` or `Err` instead";
+            let cause = "the handler has ended its transaction by COMMIT or ROLLBACK, or by cancelling the start of a savepoint; \
+                what it has run since then is committed";
             Err(Miss::Failed(Failure::never_retry(cause).into()))
         }
         (Ok(()), Err(error)) if error.code() == Some(ABORTED) => {
@@ -290,6 +379,7 @@ fn judge(returned: Result<(), HandlerError>, checked: Result<()>) -> Result<(), 
         }
         (Ok(()), Err(error)) => Err(refused(error)),
         (Err(error), Err(lost)) if is_outage(lost.code()) => Err(Miss::Setback(error)),
+        (Err(error), _) if is_pool_timeout(&*error) => Err(Miss::Setback(error)),
         (Err(error), _) => match sqlstate(&*error).is_some_and(|code| is_passing(Some(&code))) {
             true => Err(Miss::Setback(error)),
             false => Err(Miss::Failed(error)),

@@ -27,14 +27,14 @@ tokio::task_local! {
 }
 
 /// How far a call has come.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(super) enum Phase {
     /// The database has no part in its result.
     Outside,
     /// It waits for the database, or has given its record back because of it.
     Waiting,
-    /// The handler runs, after so long a wait.
-    Handling(Duration),
+    /// The handler runs, after so long a wait, at this server.
+    Handling(Duration, String),
     /// The effect may be stored. The next attempt finds that out.
     Committing,
 }
@@ -94,10 +94,18 @@ pub(super) async fn postpone(cause: HandlerError) -> HandlerError {
     Failure::release(cause).into()
 }
 
+/// Asks the database on a new connection.
+pub(super) trait Probe: Send + Sync {
+    /// Which server answers, if one does.
+    fn server(&self) -> BoxFuture<'_, Option<String>>;
+}
+
 /// As a layer, `S` is `()`.
 #[derive(Clone)]
 pub(super) struct Excuses<S> {
     pub(super) setbacks: Arc<Setbacks>,
+    pub(super) probe: Arc<dyn Probe>,
+    /// The program's own. The run has a longer one, whose end always counts.
     pub(super) attempt_timeout: Duration,
     pub(super) inner: S,
 }
@@ -108,6 +116,7 @@ impl<S> Layer<S> for Excuses<()> {
     fn layer(&self, inner: S) -> Excuses<S> {
         Excuses {
             setbacks: Arc::clone(&self.setbacks),
+            probe: Arc::clone(&self.probe),
             attempt_timeout: self.attempt_timeout,
             inner,
         }
@@ -125,27 +134,31 @@ impl<T: Send + 'static> Service<Message<T>> for Excuses<Next<Message<T>>> {
 
     fn call(&mut self, message: Message<T>) -> Self::Future {
         let (setbacks, limit) = (Arc::clone(&self.setbacks), self.attempt_timeout);
-        let place = place_of(message.record());
+        let (place, probe) = (place_of(message.record()), Arc::clone(&self.probe));
         let began = Instant::now();
         let phase = Arc::new(Mutex::new(Phase::Outside));
         let called = PHASE.scope(Arc::clone(&phase), self.inner.call(message));
         Box::pin(async move {
-            // Just before the run's own timeout, which always counts.
-            let result = timeout(limit - limit / 50, called).await;
+            let result = timeout(limit, called).await;
             let result = result
                 .unwrap_or_else(|_| Err(format!("the handler took longer than {limit:?}").into()));
-            let phase = *phase.lock();
+            let phase = phase.lock().clone();
             let is_setback = match phase {
                 Phase::Outside => return result,
                 Phase::Waiting => false,
-                Phase::Handling(waited) if waited <= began.elapsed() / 10 => return result,
-                Phase::Handling(_) | Phase::Committing => true,
+                Phase::Handling(waited, server) => {
+                    // After a failover, the old server can be silent while the new one answers.
+                    if waited <= began.elapsed() / 10 && probe.server().await == Some(server) {
+                        return result;
+                    }
+                    true
+                }
+                Phase::Committing => true,
             };
             // Not even a layer that ignores errors may acknowledge the record now.
             let cause = result
                 .err()
                 .unwrap_or_else(|| "the database was not available".into());
-            // A pause here would run into the run's timeout.
             match is_setback && setbacks.count(&place).is_none() {
                 true => Err(cause),
                 false => Err(Failure::release(cause).into()),

@@ -27,7 +27,7 @@ use qute_client::{Client, Group, Message, Queue, RunPolicy, RunReport};
 use tokio::sync::Notify;
 
 use crate::error::{Error, Result};
-use attempt::Worker;
+use attempt::{PATIENCE_MAX, Worker};
 pub use call::Handler;
 use call::{Erased, Shaped};
 use excuse::Excuses;
@@ -61,14 +61,15 @@ pub trait RunInTransaction<T, S>: sealed::Sealed {
     /// As `run`, but each call of the [`Handler`] has a transaction, which commits if the handler succeeds. Of all calls for one
     /// record, by any workers, at most one commits. Records that come again are skipped with a warning, and count as handled.
     ///
-    /// `pool` is a `sqlx::PgPool`, of which handlers take all connections but one, or a `Connector`. The run opens one more
+    /// `pool` is a `sqlx::PgPool`, of which each run takes all connections but one, or a `Connector`. The run opens one more
     /// connection, and a second one if transactions are stricter than `READ COMMITTED`. Layers are outside the transaction.
     ///
     /// Waiting for the database uses up no attempt. A serialization failure, a deadlock or a lost connection does so only the
     /// 20th time in a row. A handler that ignores an SQL error has failed, and one that ends its transaction has failed permanently.
     ///
     /// # Errors
-    /// [`Error::Setup`] if the table or a right is missing, [`Error::Database`] if PostgreSQL does not answer at the start or the
+    /// [`Error::Setup`] if the table or a right is missing, or if another cluster's group of this name uses the table,
+    /// [`Error::Database`] if PostgreSQL does not answer at the start or the
     /// pool is closed, and the errors of `run`. A later outage only delays the run.
     ///
     /// # Cancel safety
@@ -113,12 +114,13 @@ macro_rules! run_in_transaction {
                 let policy = self.policy().clone();
                 let start: Start<'s, P> = Box::new(move |worker, stop| {
                     let setbacks = Arc::clone(&worker.setbacks);
-                    let excuses = Excuses { setbacks, attempt_timeout, inner: () };
+                    let excuses = Excuses { setbacks, probe: worker.clone(), attempt_timeout, inner: () };
                     let attempt = move |message: Message<T>, state: S| async move {
                         worker.attempt(&*handler, message, state).await
                     };
-                    let this = self.concurrency(concurrency).layer(excuses).hoist_last_layer();
-                    Box::pin(this.run(attempt, stop))
+                    // That leaves time for layers to become ready before the call, and for a probe after it.
+                    let this = self.attempt_timeout(attempt_timeout + 2 * PATIENCE_MAX).concurrency(concurrency);
+                    Box::pin(this.layer(excuses).hoist_last_layer().run(attempt, stop))
                 });
                 Box::pin(run(client, group, policy, pool, start, Box::pin(stop)))
             }
@@ -164,10 +166,10 @@ async fn run<'s, P: Pool>(
             pruner.finish().await;
             Ok(report?)
         }
-        () = pruner.run() => {
+        error = pruner.run() => {
             closed.notify_one();
             running.await?;
-            Err(Error::database("the pool was closed before the run had ended"))
+            Err(error)
         }
     }
 }

@@ -59,6 +59,12 @@ pub(super) fn sqlstate(error: &(dyn StdError + 'static)) -> Option<String> {
     })
 }
 
+/// Whether a handler has waited in vain for a second connection. That error has no cause, so under `anyhow` only its text shows it.
+pub(super) fn is_pool_timeout(error: &(dyn StdError + 'static)) -> bool {
+    let mut causes = std::iter::successors(Some(error), |error| (**error).source()).take(100);
+    causes.any(|cause| cause.to_string() == "pool timed out while waiting for an open connection")
+}
+
 #[cfg(feature = "sqlx")]
 mod with_sqlx {
     use sqlx::pool::PoolConnection;

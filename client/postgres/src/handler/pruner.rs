@@ -3,7 +3,7 @@
 //! | when | does |
 //! | --- | --- |
 //! | every few seconds | joins the records that this worker has handled into ranges |
-//! | at the start, and every minute | the same for the whole group; closes the oldest gaps; removes what is obsolete |
+//! | at the start, and every minute | the same for the whole group; closes the narrowest gaps; removes what is obsolete |
 //!
 //! Handlers are right without it. It has a connection of its own, and no handler of a new record waits for its locks.
 
@@ -22,7 +22,7 @@ use tracing::warn;
 
 use super::attempt::Worker;
 use super::pool::Pool;
-use super::span::{self, Change, Kind, Span};
+use super::span::{self, Change, GAPS_KEPT, Kind, Span};
 use super::table::{self, Account, BEGIN, PAGE};
 use super::warning::Warning;
 use crate::driver::Sql;
@@ -32,8 +32,8 @@ const ROUND: Duration = Duration::from_secs(2);
 const SWEEP: Duration = Duration::from_secs(60);
 /// A partition without a leader, or a silent server, delays the others by this at most.
 const STEP_LIMIT: Duration = Duration::from_secs(15);
-/// The newest gaps of a partition stay, so that a reset brings their records to the handler.
-const GAPS_KEPT: usize = 1000;
+/// A round joins so many pages of a partition at most, since one that is busy always has more.
+const PAGES_MAX: usize = 5;
 const JOBS_LISTED_MAX: u32 = 10_000;
 
 /// The offsets that a worker has committed to the database, until its pruner has found them there.
@@ -56,7 +56,7 @@ impl Recent {
     }
 
     /// Has the next round join the account's records.
-    fn revisit(&self, account: &Account) {
+    pub(super) fn revisit(&self, account: &Account) {
         self.offsets.lock().entry(account.clone()).or_default();
     }
 }
@@ -69,12 +69,19 @@ pub(super) async fn cluster_of(client: &Client) -> Result<Vec<u8>> {
     Ok(id.to_wire().to_vec())
 }
 
-pub(super) async fn log_of(client: &Client, account: &Account) -> Result<Partition> {
+/// It lacks the account's partition only if that does not exist.
+pub(super) async fn topic_of(client: &Client, account: &Account) -> Result<raw::Topic> {
     let mut topic = raw::Topic::for_writing(client, &account.topic).await?;
     if account.partition >= topic.partitions() {
         topic = raw::Topic::open(client, &account.topic).await?;
     }
-    Ok(topic.partition(account.partition))
+    Ok(topic)
+}
+
+pub(super) async fn log_of(client: &Client, account: &Account) -> Result<Partition> {
+    Ok(topic_of(client, account)
+        .await?
+        .partition(account.partition))
 }
 
 /// One piece of work, which can fail without the others.
@@ -83,9 +90,10 @@ enum Step {
     Find(Account, Vec<u64>),
     /// Looks for what the group has finished from this offset on, where the table ended at the start.
     Compare(Account, u64),
-    Join(Account),
-    /// Closes gaps between so many ranges, from this offset on.
-    Close(Account, u64, usize),
+    /// Joins a page of records, after so many others.
+    Join(Account, usize),
+    /// Closes gaps up to this offset. It has the widths of the later gaps that stay.
+    Close(Account, u64, Vec<u64>),
     Survey,
     Expire(Account, Vec<Span>),
 }
@@ -97,6 +105,8 @@ pub(super) struct Pruner<P: Pool> {
     owed: Vec<Step>,
     /// The last offset that was found in each account. A database that goes back loses it first.
     last_found: BTreeMap<Account, u64>,
+    /// The cluster, and the time of the database from which no other cluster may write rows of the group.
+    sole_since: Option<(Vec<u8>, i64)>,
     failure_warning: Warning,
     skip_warning: Warning,
 }
@@ -136,17 +146,21 @@ impl<P: Pool> Pruner<P> {
             sql: Some(sql),
             owed,
             last_found: BTreeMap::new(),
+            sole_since: None,
             failure_warning: Warning::default(),
             skip_warning: Warning::default(),
         })
     }
 
-    /// Ends only if the pool is closed.
-    pub(super) async fn run(&mut self) {
+    /// Ends only if the run cannot go on.
+    pub(super) async fn run(&mut self) -> Error {
         let mut sweep_at = Instant::now();
         while !self.worker.pool.is_closed() {
             let sweeps = sweep_at <= Instant::now();
-            self.round(sweeps).await;
+            if let Err(error) = self.round(sweeps).await {
+                return error;
+            }
+            self.worker.close_idle_connections();
             if sweeps {
                 sweep_at = Instant::now() + SWEEP;
             }
@@ -155,6 +169,7 @@ impl<P: Pool> Pruner<P> {
             }
             _ = timeout(ROUND, self.worker.recent.full.notified()).await;
         }
+        Error::database("the pool was closed before the run had ended")
     }
 
     /// Leaves a small table behind, if that is quick.
@@ -176,10 +191,10 @@ impl<P: Pool> Pruner<P> {
         }
     }
 
-    async fn round(&mut self, sweeps: bool) {
+    async fn round(&mut self, sweeps: bool) -> Result<()> {
         let mut steps = Vec::from_iter(sweeps.then_some(Step::Survey));
         let recent = std::mem::take(&mut *self.worker.recent.offsets.lock());
-        steps.extend(recent.keys().cloned().map(Step::Join));
+        steps.extend(recent.keys().cloned().map(|account| Step::Join(account, 0)));
         let idle = std::mem::take(&mut self.last_found).into_iter();
         let earlier = idle.map(|(account, offset)| (account, vec![offset]));
         let (mut unchecked, mut kept) = (recent, BTreeMap::new());
@@ -207,12 +222,14 @@ impl<P: Pool> Pruner<P> {
                 .await
                 .unwrap_or_else(late)
             {
-                // Other partitions go first, since one that is busy always has more.
+                // Other partitions go first.
                 Ok(more) => _ = steps.splice(..0, more),
                 Err(Error::Qute(error)) if error.kind() == ErrorKind::NotFound => {}
+                Err(error @ Error::Setup(_)) if matches!(step, Step::Survey) => return Err(error),
                 Err(error) => self.on_failure(step, &error),
             }
         }
+        Ok(())
     }
 
     fn on_failure(&mut self, step: Step, error: &Error) {
@@ -223,7 +240,7 @@ impl<P: Pool> Pruner<P> {
                     .for_each(|offset| self.worker.recent.note(account.clone(), offset));
             }
             Step::Compare(..) => self.owed.push(step),
-            Step::Join(account) => self.worker.recent.revisit(&account),
+            Step::Join(account, _) => self.worker.recent.revisit(&account),
             // The worker may have no rights on the topics of other groups.
             Step::Expire(account, _) if account.group != self.worker.group => return,
             _ => {}
@@ -245,7 +262,13 @@ impl<P: Pool> Pruner<P> {
         let more = match step {
             Step::Find(account, offsets) => {
                 match account.first_missing(sql, offsets).await? {
-                    Some(offset) => warn_of_loss(account, offset),
+                    Some(offset) => {
+                        warn_of_loss(account, offset);
+                        let last = offsets.iter().copied().fold(offset, u64::max);
+                        account
+                            .add_missing(sql, offset, last, &cluster_of(client).await?)
+                            .await?;
+                    }
                     None => self
                         .last_found
                         .extend(offsets.last().map(|&it| (account.clone(), it))),
@@ -254,13 +277,46 @@ impl<P: Pool> Pruner<P> {
             }
             Step::Compare(account, end) => compare(sql, client, account, *end).await,
             // The other pruner may have read its records before these were committed.
-            Step::Join(account) if !account.try_lock(sql).await? => {
+            Step::Join(account, _) if !account.try_lock(sql).await? => {
                 self.worker.recent.revisit(account);
                 Ok(Vec::new())
             }
-            Step::Join(account) => join(sql, client, account).await,
-            Step::Close(account, from, ranges) => close(sql, client, account, *from, *ranges).await,
-            Step::Survey => survey(sql, client, group).await,
+            Step::Join(account, pages) => join(sql, client, account).await.map(|has_more| {
+                if has_more && pages + 1 == PAGES_MAX {
+                    self.worker.recent.revisit(account);
+                    self.worker.recent.full.notify_one();
+                }
+                let goes_on = has_more && pages + 1 < PAGES_MAX;
+                Vec::from_iter(goes_on.then(|| Step::Join(account.clone(), pages + 1)))
+            }),
+            // What the database lacks is not known yet.
+            Step::Close(account, ..)
+                if self
+                    .owed
+                    .iter()
+                    .any(|step| matches!(step, Step::Compare(owed, _) if owed == account)) =>
+            {
+                Ok(Vec::new())
+            }
+            Step::Close(account, up_to, kept) => {
+                close(sql, client, account, *up_to, kept.clone()).await
+            }
+            Step::Survey => {
+                let cluster = cluster_of(client).await?;
+                let known = self
+                    .sole_since
+                    .as_ref()
+                    .filter(|(known, _)| *known == cluster);
+                let since_ms = table::require_one_cluster(
+                    sql,
+                    group,
+                    &cluster,
+                    known.map(|(_, since_ms)| *since_ms),
+                )
+                .await?;
+                self.sole_since = Some((cluster, since_ms));
+                survey(sql, client, group).await
+            }
             Step::Expire(account, spans) => expire(sql, client, account, spans).await,
         };
         match more {
@@ -292,7 +348,7 @@ async fn compare(
     let group = raw::Group::new(client, &account.group);
     let finished = log_of(client, account)
         .await?
-        .finished_by(&group, end, 100)
+        .finished_by(&group, end, JOBS_LISTED_MAX)
         .await?;
     let firsts = Vec::from_iter(finished.iter().map(|offsets| offsets.start));
     if let Some(offset) = account.first_missing(sql, &firsts).await? {
@@ -304,6 +360,10 @@ async fn compare(
             "the group is ahead of the database. Unless its last records were dead letters or left out on purpose, the database has gone back \
             and lacks their effects: stop the workers, and reset the group to a time before the loss"
         );
+        let last = finished.last().map_or(offset, |offsets| offsets.end - 1);
+        account
+            .add_missing(sql, offset, last, &cluster_of(client).await?)
+            .await?;
     }
     Ok(Vec::new())
 }
@@ -328,8 +388,8 @@ async fn write(
     }
 }
 
-/// The caller has locked the account.
-async fn join(sql: &mut dyn Sql, client: &Client, account: &Account) -> Result<Vec<Step>> {
+/// Returns whether there are more records. The caller has locked the account.
+async fn join(sql: &mut dyn Sql, client: &Client, account: &Account) -> Result<bool> {
     let spans = account.records_and_neighbours(sql).await?;
     let has_more = spans
         .iter()
@@ -338,23 +398,21 @@ async fn join(sql: &mut dyn Sql, client: &Client, account: &Account) -> Result<V
         == PAGE;
     let change = span::join(spans, &[], &log_of(client, account).await?).await?;
     write(sql, client, account, &change).await?;
-    Ok(Vec::from_iter(
-        has_more.then(|| Step::Join(account.clone())),
-    ))
+    Ok(has_more)
 }
 
 async fn close(
     sql: &mut dyn Sql,
     client: &Client,
     account: &Account,
-    from: u64,
-    count: usize,
+    up_to: u64,
+    mut kept: Vec<u64>,
 ) -> Result<Vec<Step>> {
     if !account.try_lock(sql).await? {
         return Ok(Vec::new());
     }
-    let ranges = account.ranges(sql, from, count.min(PAGE)).await?;
-    let [first, .., last] = &ranges[..] else {
+    let ranges = account.ranges(sql, up_to).await?;
+    let [first, _, ..] = &ranges[..] else {
         return Ok(Vec::new());
     };
     let (log, group) = (
@@ -364,26 +422,25 @@ async fn close(
     let finished = log
         .finished_by(&group, first.last.end(), JOBS_LISTED_MAX)
         .await?;
-    let change = span::join(
-        span::beside_finished_gaps(&ranges, &finished),
-        &finished,
-        &log,
-    )
-    .await?;
+    let gaps = span::gaps_to_close(&ranges, &finished, &account.missing(sql).await?, &mut kept);
+    let change = span::join(span::beside_finished_gaps(&ranges, &gaps), &gaps, &log).await?;
     write(sql, client, account, &change).await?;
-    // The next page begins with the last range of this one.
-    let left = count - ranges.len();
-    Ok(Vec::from_iter((left > 0).then(|| {
-        Step::Close(account.clone(), last.last.offset, left + 1)
-    })))
+    // The next page ends with the first range of this one.
+    let next = Step::Close(account.clone(), first.last.offset, kept);
+    Ok(Vec::from_iter((ranges.len() == PAGE).then_some(next)))
 }
 
 async fn survey(sql: &mut dyn Sql, client: &Client, group: &Arc<str>) -> Result<Vec<Step>> {
     let mut steps = Vec::new();
     for summary in table::summaries(sql, group).await? {
-        let excess = summary.ranges.saturating_sub(GAPS_KEPT);
-        steps.extend((excess > 1).then(|| Step::Close(summary.account.clone(), 0, excess)));
-        steps.extend(summary.has_records.then_some(Step::Join(summary.account)));
+        if let Some(end) = summary.end.filter(|_| summary.ranges > GAPS_KEPT + 1) {
+            steps.push(Step::Close(summary.account.clone(), end, Vec::new()));
+        }
+        steps.extend(
+            summary
+                .has_records
+                .then_some(Step::Join(summary.account, 0)),
+        );
     }
     let mut old = BTreeMap::<_, Vec<_>>::new();
     for (account, span) in table::old_spans(sql, group, &cluster_of(client).await?).await? {
@@ -396,7 +453,7 @@ async fn survey(sql: &mut dyn Sql, client: &Client, group: &Arc<str>) -> Result<
     Ok(steps)
 }
 
-/// Removes those of the old spans that are obsolete. The others are asked about again when they are as old again.
+/// Finds out which of the old spans are obsolete. Those that stay are asked about again when they are as old again.
 async fn expire(
     sql: &mut dyn Sql,
     client: &Client,
@@ -406,13 +463,17 @@ async fn expire(
     if !account.try_lock(sql).await? {
         return Ok(Vec::new());
     }
+    let cluster = cluster_of(client).await?;
     // S29: only the controller knows that a topic is gone.
     let topic = match raw::Topic::open(client, &account.topic).await {
         Err(error) if error.kind() == ErrorKind::NotFound => None,
         topic => Some(topic?).filter(|topic| account.partition < topic.partitions()),
     };
     let Some(topic) = topic else {
-        return account.remove(sql, spans).await.map(|()| Vec::new());
+        return account
+            .review(sql, spans, true, &cluster)
+            .await
+            .map(|()| Vec::new());
     };
     let id = PartitionId {
         topic: topic.id(),
@@ -422,12 +483,11 @@ async fn expire(
         .offsets_of(&[id])
         .await?;
     let log = topic.partition(account.partition);
-    let mut obsolete = Vec::new();
     for span in spans.iter().take(100) {
-        match span.is_obsolete(!commits.is_empty(), &log).await? {
-            true => obsolete.push(span.clone()),
-            false => account.touch(sql, std::slice::from_ref(span)).await?,
-        }
+        let is_obsolete = span.is_obsolete(!commits.is_empty(), &log).await?;
+        account
+            .review(sql, std::slice::from_ref(span), is_obsolete, &cluster)
+            .await?;
     }
-    account.remove(sql, &obsolete).await.map(|()| Vec::new())
+    Ok(Vec::new())
 }

@@ -20,7 +20,7 @@ pub(super) const BEGIN: &str = "
 
 macro_rules! span_columns {
     () => {
-        "kind, first_offset, last_offset, broker_time_ms, checksum, landmarks"
+        "kind, first_offset, last_offset, broker_time_ms, checksum, landmarks, closed_below"
     };
 }
 
@@ -44,7 +44,11 @@ const CLAIM: &str = "
     VALUES ($1, $2, $3, 'record', $4, $4, $5, $6, $7)
     ON CONFLICT (group_name, topic, partition, kind, last_offset, broker_time_ms, checksum, first_offset)
     DO UPDATE SET repeats = qute_handled.repeats + 1
-    RETURNING repeats > 0, current_setting('transaction_isolation') NOT LIKE 'read %', set_config('lock_timeout', $8, true)";
+    RETURNING repeats > 0, current_setting('transaction_isolation') NOT LIKE 'read %', extract(epoch FROM pg_postmaster_start_time())::text,
+        set_config('lock_timeout', $8, true)";
+
+/// Names the server as [`Claim::server`] does.
+pub(super) const SERVER: &str = "SELECT extract(epoch FROM pg_postmaster_start_time())::text";
 
 const CANDIDATES: &str = concat!(
     "SELECT * FROM ((SELECT ", span_columns!(), " FROM ", of_account!(),
@@ -65,19 +69,41 @@ const RANGES: &str = concat!(
     span_columns!(),
     " FROM ",
     of_account!(),
-    " AND kind = 'range' AND last_offset >= $4 ORDER BY last_offset LIMIT $5"
+    " AND kind = 'range' AND last_offset <= $4 ORDER BY last_offset DESC LIMIT $5"
+);
+
+const MISSING: &str = concat!(
+    "SELECT ",
+    span_columns!(),
+    " FROM ",
+    of_account!(),
+    " AND kind = 'missing'"
+);
+
+/// It begins where the gap of its first offset does.
+const ADD_MISSING: &str = concat!(
+    "INSERT INTO qute_handled (group_name, topic, partition, kind, first_offset, last_offset, broker_time_ms, checksum, cluster)
+    SELECT $1, $2, $3, 'missing', coalesce(max(last_offset) + 1, 0), $5, 1, 0, $6 FROM ", of_account!(),
+    " AND kind = 'range' AND last_offset < $4 ON CONFLICT DO NOTHING"
 );
 
 const REMOVE: &str = concat!("DELETE FROM ", of_account!(), with_keys!());
+const REMOVE_OBSOLETE: &str = concat!(
+    "DELETE FROM ",
+    of_account!(),
+    with_keys!(),
+    " AND is_obsolete AND changed_at < now() - interval '30 days'"
+);
 const TOUCH: &str = concat!(
-    "UPDATE qute_handled SET changed_at = now() WHERE group_name = $1 AND topic = $2 AND partition = $3",
+    "UPDATE qute_handled SET changed_at = now(), is_obsolete = ($9 = 1), cluster = $10
+    WHERE group_name = $1 AND topic = $2 AND partition = $3",
     with_keys!()
 );
 
 const ADD: &str = "
     INSERT INTO qute_handled
-        (group_name, topic, partition, cluster, kind, last_offset, broker_time_ms, checksum, first_offset, landmarks)
-    SELECT $1, $2, $3, $10, * FROM unnest($4, $5, $6, $7, $8, $9) ON CONFLICT DO NOTHING";
+        (group_name, topic, partition, cluster, kind, last_offset, broker_time_ms, checksum, first_offset, landmarks, closed_below)
+    SELECT $1, $2, $3, $11, * FROM unnest($4, $5, $6, $7, $8, $9, $10) ON CONFLICT DO NOTHING";
 
 const FIRST_MISSING: &str = concat!(
     "SELECT min(wanted) FROM unnest($4) wanted
@@ -99,8 +125,13 @@ const LOCK: &str = "
 
 const SUMMARIES: &str = "
     SELECT topic, partition, bool_or(kind = 'record'), count(*) FILTER (WHERE kind = 'range'),
-        max(last_offset) FILTER (WHERE kind <> 'lost')
+        max(last_offset) FILTER (WHERE kind IN ('record', 'range'))
     FROM qute_handled WHERE group_name = $1 GROUP BY topic, partition";
+
+const OTHER_CLUSTER: &str = "
+    SELECT since, EXISTS (
+        SELECT FROM qute_handled WHERE group_name = $1 AND cluster <> $2 AND changed_at > to_timestamp(since / 1000.0)
+    ) FROM coalesce($3, ceil(extract(epoch FROM now()) * 1000)::bigint) since";
 
 /// Only its own cluster knows whether the records of another group are gone.
 const OLD: &str = concat!(
@@ -122,6 +153,8 @@ pub(super) struct Claim {
     pub(super) is_repeat: bool,
     /// The transaction does not see what others commit meanwhile.
     pub(super) keeps_snapshot: bool,
+    /// It changes with a restart or a failover.
+    pub(super) server: String,
 }
 
 /// The size of an account.
@@ -174,6 +207,7 @@ impl Account {
         Ok(Claim {
             is_repeat: row.take()?,
             keeps_snapshot: row.take()?,
+            server: row.take()?,
         })
     }
 
@@ -193,15 +227,30 @@ impl Account {
             .await
     }
 
-    /// The first ranges that reach this offset, in order.
-    pub(super) async fn ranges(
+    /// The last page of the ranges that end at this offset or before it, in order.
+    pub(super) async fn ranges(&self, sql: &mut dyn Sql, up_to: u64) -> Result<Vec<Span>> {
+        let mut ranges = self
+            .spans(sql, RANGES, &[int(up_to), int(PAGE as u64)])
+            .await?;
+        ranges.reverse();
+        Ok(ranges)
+    }
+
+    /// The spans of [`Kind::Missing`].
+    pub(super) async fn missing(&self, sql: &mut dyn Sql) -> Result<Vec<Span>> {
+        self.spans(sql, MISSING, &[]).await
+    }
+
+    /// Keeps the gaps with these offsets open.
+    pub(super) async fn add_missing(
         &self,
         sql: &mut dyn Sql,
-        from: u64,
-        limit: usize,
-    ) -> Result<Vec<Span>> {
-        self.spans(sql, RANGES, &[int(from), int(limit as u64)])
-            .await
+        first: u64,
+        last: u64,
+        cluster: &[u8],
+    ) -> Result<()> {
+        let parameters = [int(first), int(last), Parameter::Bytes(Some(cluster))];
+        self.query(sql, ADD_MISSING, &parameters).await.map(drop)
     }
 
     /// The lowest of these offsets that is in no span.
@@ -233,25 +282,42 @@ impl Account {
         let landmarks = Vec::from_iter(change.added.iter().map(|span| encode(&span.landmarks)));
         let landmarks = Vec::from_iter(landmarks.iter().map(|bytes| Some(&bytes[..])));
         let keys = Keys::of(&change.added);
+        let closed = Vec::from_iter(
+            change
+                .added
+                .iter()
+                .map(|span| span.closed_below.cast_signed()),
+        );
         let more = [
             Parameter::ByteStrings(&landmarks),
+            Parameter::Ints(&closed),
             Parameter::Bytes(Some(cluster)),
         ];
         let parameters = [&keys.parameters()[..], &more].concat();
         self.query(sql, ADD, &parameters).await.map(drop)
     }
 
-    pub(super) async fn remove(&self, sql: &mut dyn Sql, spans: &[Span]) -> Result<()> {
+    async fn remove(&self, sql: &mut dyn Sql, spans: &[Span]) -> Result<()> {
         self.query(sql, REMOVE, &Keys::of(spans).parameters())
             .await
             .map(drop)
     }
 
-    /// Lets the spans count as new.
-    pub(super) async fn touch(&self, sql: &mut dyn Sql, spans: &[Span]) -> Result<()> {
-        self.query(sql, TOUCH, &Keys::of(spans).parameters())
-            .await
-            .map(drop)
+    /// Lets old spans count as new. Those that were obsolete last time too are removed: a topic can be gone only for its restore.
+    pub(super) async fn review(
+        &self,
+        sql: &mut dyn Sql,
+        spans: &[Span],
+        are_obsolete: bool,
+        cluster: &[u8],
+    ) -> Result<()> {
+        let keys = Keys::of(spans);
+        if are_obsolete {
+            self.query(sql, REMOVE_OBSOLETE, &keys.parameters()).await?;
+        }
+        let more = [int(are_obsolete.into()), Parameter::Bytes(Some(cluster))];
+        let parameters = [&keys.parameters()[..], &more].concat();
+        self.query(sql, TOUCH, &parameters).await.map(drop)
     }
 }
 
@@ -283,6 +349,28 @@ pub(super) async fn summaries(sql: &mut dyn Sql, group: &Arc<str>) -> Result<Vec
         })
     };
     rows.into_iter().map(summary).collect()
+}
+
+/// Fails if a worker of another cluster has written a row of the group since this time of the database, by default its present
+/// one. Returns that time.
+pub(super) async fn require_one_cluster(
+    sql: &mut dyn Sql,
+    group: &str,
+    cluster: &[u8],
+    since_ms: Option<i64>,
+) -> Result<i64> {
+    let parameters = [
+        Parameter::Text(group),
+        Parameter::Bytes(Some(cluster)),
+        Parameter::Int(since_ms),
+    ];
+    let mut row = only(sql.query(OTHER_CLUSTER, &parameters).await?)?;
+    match (row.take()?, row.take()?) {
+        (since_ms, false) => Ok(since_ms),
+        (_, true) => Err(Error::Setup(format!(
+            "a group '{group}' of another cluster writes to the same table qute_handled: give one of them another name or another schema"
+        ))),
+    }
 }
 
 /// Some spans that have not changed for 30 days, of this group or of any group of this cluster.
@@ -321,6 +409,7 @@ impl Keys {
             Kind::Record => "record",
             Kind::Range => "range",
             Kind::Lost => "lost",
+            Kind::Missing => "missing",
         };
         Self {
             kinds: spans.iter().map(name).collect(),
@@ -366,11 +455,13 @@ fn span(row: &mut Row) -> Result<Span> {
         kind: match row.take::<String>()?.as_str() {
             "record" => Kind::Record,
             "range" => Kind::Range,
+            "missing" => Kind::Missing,
             _ => Kind::Lost,
         },
         first_offset: number(row)?,
         last: Fingerprint::new(number(row)?, number(row)?, Some(number(row)?)),
         landmarks: decode(row.take()?),
+        closed_below: number(row)?,
     })
 }
 

@@ -1,6 +1,7 @@
 //! A model of a log that loses records, of workers that keep any record for any time, and of the table.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use futures::FutureExt as _;
 use proptest::prelude::*;
@@ -86,6 +87,7 @@ impl Model {
             first_offset: record.offset,
             last: record,
             landmarks: Vec::new(),
+            closed_below: 0,
         });
     }
 
@@ -196,4 +198,68 @@ fn long_range_has_few_landmarks_and_expires_only_with_its_records() {
     assert_eq!(obsolete(&model), [false, false]);
     model.replace();
     assert_eq!(obsolete(&model), [true, true]);
+}
+
+fn range(first_offset: u64, last_offset: u64) -> Span {
+    Span {
+        kind: Kind::Range,
+        first_offset,
+        last: Fingerprint::new(last_offset, 1, Some(0)),
+        landmarks: Vec::new(),
+        closed_below: 0,
+    }
+}
+
+/// It has lost the records from this offset on, and counts the questions.
+struct Counting(u64, AtomicUsize);
+
+impl Log for Counting {
+    async fn find(&self, records: &[Fingerprint]) -> Result<Vec<Presence>> {
+        self.1.fetch_add(records.len(), Relaxed);
+        let presence = |record: &Fingerprint| match record.offset < self.0 {
+            true => Presence::Present,
+            false => Presence::Lost { fork: self.0 },
+        };
+        Ok(records.iter().map(presence).collect())
+    }
+}
+
+#[test]
+fn batch_costs_one_question_unless_it_is_lost() {
+    let records = Vec::from_iter((0..100).map(|offset| range(offset, offset)));
+    for (end, questions, rows) in [(100, 1, 1), (98, 100, 3)] {
+        let log = Counting(end, AtomicUsize::new(0));
+        let change = block_on(join(records.clone(), &[], &log)).unwrap();
+        assert_eq!((log.1.into_inner(), change.added.len()), (questions, rows));
+    }
+}
+
+#[test]
+fn unfinished_wide_and_missing_gaps_stay_open() {
+    // The gaps are 1..50, 51, 53 and so on.
+    let offsets = [0].into_iter().chain((50..).step_by(2)).take(GAPS_KEPT + 4);
+    let ranges = Vec::from_iter(offsets.map(|offset| range(offset, offset)));
+    let closed = |end: u64, missing: &[Span]| {
+        let finished = Vec::from_iter(Some(0..end));
+        gaps_to_close(&ranges, &finished, missing, &mut Vec::new())
+    };
+    assert_eq!(closed(100, &[]), []);
+    assert_eq!(closed(u64::MAX, &[]), [51..52, 53..54, 55..56]);
+    assert_eq!(closed(u64::MAX, &[range(51, 51)]), [53..54, 55..56]);
+}
+
+#[test]
+fn original_counts_as_handled_only_above_closed_gaps_and_if_it_is_not_lost() {
+    let log = Counting(100, AtomicUsize::new(0));
+    let finished = Vec::from_iter(Some(0..100));
+    let joined = block_on(join(vec![range(0, 9), range(11, 20)], &finished, &log));
+    let span = joined.unwrap().added.remove(0);
+    let has_effect = |offset, log: &Counting| {
+        block_on(span.has_effect_of(range(offset, offset).last, log)).unwrap()
+    };
+    assert_eq!(
+        (has_effect(10, &log), has_effect(15, &log)),
+        (None, Some(true))
+    );
+    assert_eq!(has_effect(15, &Counting(12, AtomicUsize::new(0))), None);
 }

@@ -199,20 +199,136 @@ async fn old_rows_go_with_their_records_and_stay_otherwise() -> Result<()> {
         UPDATE qute_handled SET changed_at = now() - interval '31 days' WHERE group_name <> 'young';
         UPDATE qute_handled SET cluster = 'another' WHERE group_name = 'abroad'";
     shop.db.run(age).await?;
-    let running = Running::start(|stop| {
-        shop.group()
-            .run_in_transaction(shop.db.pool.clone(), with_sqlx, stop)
-    });
-    shop.until_count(
-        "qute_handled WHERE changed_at < now() - interval '30 days'",
-        1,
-    )
-    .await?;
-    running.stop().await?;
+    // The first finding removes nothing, since a topic can be gone only for its restore.
+    for rows in [6, 4] {
+        let running = Running::start(|stop| {
+            shop.group()
+                .run_in_transaction(shop.db.pool.clone(), with_sqlx, stop)
+        });
+        shop.until_count(
+            "qute_handled WHERE changed_at < now() - interval '30 days'",
+            1,
+        )
+        .await?;
+        running.stop().await?;
+        assert_eq!(
+            shop.db.number("SELECT count(*) FROM qute_handled").await?,
+            rows
+        );
+        shop.db.run(age).await?;
+    }
     let left = sqlx::query_scalar::<_, String>("SELECT group_name FROM qute_handled ORDER BY 1");
     assert_eq!(
         left.fetch_all(&shop.db.pool).await?,
         ["abroad", "idle", "totals", "young"]
     );
+    Ok(())
+}
+
+#[tokio::test]
+async fn gap_of_a_restored_database_stays_open_among_wider_ones() -> Result<()> {
+    let shop = Shop::new(1).await?;
+    shop.send(0..5, 1).await?;
+    shop.catch_up_and_prune().await?;
+    shop.db
+        .run("CREATE TABLE backup AS TABLE qute_handled")
+        .await?;
+    shop.send(5..6, 2).await?;
+    shop.catch_up_and_prune().await?;
+    let restore = "DELETE FROM qute_handled; INSERT INTO qute_handled TABLE backup; DELETE FROM effects WHERE number = 5";
+    shop.db.run(restore).await?;
+    let start = || {
+        Running::start(|stop| {
+            shop.group()
+                .run_in_transaction(shop.db.pool.clone(), with_sqlx, stop)
+        })
+    };
+    let running = start();
+    shop.until_count("qute_handled WHERE kind = 'missing'", 1)
+        .await?;
+    running.stop().await?;
+
+    // Every third of the later records has had an effect.
+    shop.send(6..3307, 3).await?;
+    let group = shop
+        .client
+        .group(NUMBERS, GROUP)
+        .until(qute_client::Position::End);
+    group
+        .run(
+            async |_: Message<i64>| anyhow::Ok(()),
+            std::future::pending(),
+        )
+        .await?;
+    let records = shop.fake.records("t", 0);
+    let handled = Vec::from_iter(
+        records[6..]
+            .iter()
+            .step_by(3)
+            .map(qute_client::raw::fingerprint),
+    );
+    let insert = "
+        INSERT INTO qute_handled SELECT group_name, topic, partition, kind, at, at, 3, crc, '', cluster
+        FROM backup, unnest($1, $2) handled(at, crc)";
+    sqlx::query(insert)
+        .bind(Vec::from_iter(
+            handled.iter().map(|record| record.offset.cast_signed()),
+        ))
+        .bind(Vec::from_iter(
+            handled.iter().map(|record| record.crc.map(i64::from)),
+        ))
+        .execute(&shop.db.pool)
+        .await?;
+    let running = start();
+    shop.until_count("qute_handled WHERE kind = 'range'", 1002)
+        .await?;
+    running.stop().await?;
+
+    shop.reset().await?;
+    let group = shop.group().until(qute_client::Position::Offset(6));
+    group
+        .run_in_transaction(shop.db.pool.clone(), with_sqlx, std::future::pending())
+        .await?;
+    shop.assert_effects(0..6).await
+}
+
+#[tokio::test]
+async fn partition_that_always_has_more_rows_does_not_stop_the_pruning_of_others() -> Result<()> {
+    let shop = Shop::new(1).await?;
+    shop.fake.add_topic("busy", 1);
+    shop.fake.change(|state| {
+        let log = &mut state.topics.get_mut("busy").unwrap().1[0];
+        (log.log_start, log.next_offset) = (5000, 5000);
+    });
+    let endless = "
+        INSERT INTO qute_handled SELECT 'totals', 'busy', 0, 'record', at, at, 1, 1, '', '' FROM generate_series(1, 2000) at;
+        ANALYZE qute_handled;
+        CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+        CREATE TRIGGER keep BEFORE DELETE ON qute_handled FOR EACH ROW WHEN (OLD.topic = 'busy') EXECUTE FUNCTION keep()";
+    shop.db.run(endless).await?;
+    let running = Running::start(|stop| {
+        shop.group()
+            .run_in_transaction(shop.db.pool.clone(), with_sqlx, stop)
+    });
+    shop.until_count("qute_handled WHERE kind = 'range'", 1)
+        .await?;
+    shop.send(0..5, 1).await?;
+    shop.until_read().await?;
+    shop.until_count("qute_handled WHERE topic = 't' AND kind = 'record'", 0)
+        .await?;
+    running.stop().await.map(drop)
+}
+
+#[tokio::test]
+async fn group_of_another_cluster_in_the_same_table_ends_the_run() -> Result<()> {
+    let shop = Shop::new(1).await?;
+    // The time stands for a write after the run has begun.
+    let other = "INSERT INTO qute_handled VALUES ('totals', 't', 0, 'record', 0, 0, 1, 1, '', 'another', 0, now() + interval '1 hour')";
+    shop.db.run(other).await?;
+    let run =
+        shop.group()
+            .run_in_transaction(shop.db.pool.clone(), with_sqlx, std::future::pending());
+    let error = tokio::time::timeout(PATIENCE, run).await?.unwrap_err();
+    assert!(error.to_string().contains("of another cluster"), "{error}");
     Ok(())
 }

@@ -4,6 +4,8 @@ mod failures;
 mod history;
 mod link;
 mod order;
+mod outages;
+mod redrive;
 
 use std::ops::Range;
 use std::sync::Arc;

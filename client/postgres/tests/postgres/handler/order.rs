@@ -326,7 +326,8 @@ async fn table_stays_bounded_behind_a_delayed_job_and_that_job_still_runs() -> R
 
     // A start sweeps the table. One gap more than the newest ones stays, for the delayed job.
     let running = start();
-    shop.until_count("qute_handled", 1002).await?;
+    shop.until_count("qute_handled WHERE kind = 'range'", 1002)
+        .await?;
     assert!(!HAS_RUN.load(SeqCst));
     shop.client
         .groups()
