@@ -176,6 +176,16 @@ async fn reset_from_a_file_restores_what_lag_printed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn reset_to_a_time_warns_if_it_skips_records() {
+    let cluster = with_group().await;
+    let plan = async |to| run(&cluster, &["group", "reset", "billing", "--to", to]).await;
+    let forward = plan("@2100-01-01T00:00:00Z").await;
+    forward.expect(0).says("skips records");
+    assert!(!plan("@-1h").await.expect(0).err.contains("skips records"));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn skipping_a_record_that_a_member_is_stuck_on_says_that_later_ones_can_repeat() {
     let cluster = with_group().await;
     let stuck = ["work", "orders", "-g", "billing", "--", "sleep", "600"];

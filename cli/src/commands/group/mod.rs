@@ -220,6 +220,9 @@ pub(crate) async fn reset_offsets(
         unread::warn(&client, &args.group).await;
     }
     warn_of_repeats(&skipping);
+    if matches!(args.to, Some(ResetTarget::Time(_))) {
+        warn_of_skips(&skipping);
+    }
     warn_of_copies(&client, args, &skipping).await;
     say(said(&planned));
     Ok(exit)
@@ -265,6 +268,22 @@ fn warn_of_jobs(moves: &[Move]) {
         say(format_args!(
             "warning: this reset runs {} again",
             counted(repeated, "finished or cancelled job")
+        ));
+    }
+}
+
+/// A time is mostly meant to replay, but a partition that lags can be behind it.
+fn warn_of_skips(skipping: &[OffsetMove]) {
+    let is_of_group = |it: &&OffsetMove| it.from.is_some() && it.dropped_jobs.is_none();
+    let mut forward = skipping.iter().filter(is_of_group);
+    if let Some(first) = forward.next() {
+        let others = match forward.count() {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        say(format_args!(
+            "warning: in {}{others}, the group is behind that time, so this reset skips records that it has not finished",
+            first.partition
         ));
     }
 }
