@@ -7,7 +7,8 @@
 //! It takes `QUTE_BOOTSTRAP`, `DATABASE_URL` and `LISTEN` from the environment. Start as many copies as you like.
 //!
 //! ```sh
-//! for topic in orders jobs mails failed; do qute topic create $topic; done
+//! for topic in orders mails failed; do qute topic create $topic; done
+//! qute topic create jobs --set retention_groups=mailer
 //! DATABASE_URL=postgres://localhost/shop cargo run --example service
 //! curl -H 'content-type: application/json' -d '{"customer": "ann", "cents": 250}' localhost:8080/orders
 //! curl localhost:8080/totals/ann

@@ -19,33 +19,50 @@ pub(crate) async fn create(sql: &mut dyn Sql, tables: &str, schema: &str) -> Res
     Ok(())
 }
 
-/// Checks that the search path has the table, and that the role has these rights on it. `remedy` says how to create it.
+/// Checks that the search path has the tables, and that the role has these rights on them. `remedy` says how to create them.
 pub(crate) async fn require(
     sql: &mut dyn Sql,
-    table: &str,
-    rights: &[&str],
+    tables: &[(&str, &[&str])],
     remedy: &str,
 ) -> Result<()> {
-    let (name, rights) = (literal(table), literal(&rights.join(",")));
-    let missing = format!(
-        "SELECT current_user, current_database(), current_setting('search_path'), to_regclass({name}),
-            (SELECT string_agg(name, ', ') FROM unnest(string_to_array({rights}, ',')) name
-            WHERE NOT has_table_privilege(to_regclass({name}), name))"
-    );
-    for mut row in sql.script_rows(&missing).await? {
+    let script = tables.iter().map(|(table, rights)| {
+        let (name, rights) = (literal(table), literal(&rights.join(",")));
+        format!(
+            "SELECT {name}, quote_ident(current_user), current_database(), current_setting('search_path'), to_regclass({name}),
+                (SELECT string_agg(relnamespace::regnamespace::text, ', ') FROM pg_class
+                WHERE relname = {name} AND NOT has_schema_privilege(relnamespace, 'USAGE')),
+                (SELECT string_agg(name, ', ') FROM unnest(string_to_array({rights}, ',')) name
+                WHERE NOT has_table_privilege(to_regclass({name}), name));"
+        )
+    });
+    let mut grants = Vec::new();
+    for mut row in sql.script_rows(&String::from_iter(script)).await? {
+        let table: String = row.take()?;
         let role: String = row.take()?;
         let database: String = row.take()?;
         let path: String = row.take()?;
-        if row.take::<Option<String>>()?.is_none() {
+        let is_found = row.take::<Option<String>>()?.is_some();
+        let closed_schemas: Option<String> = row.take()?;
+        if !is_found {
+            let remedy = match closed_schemas {
+                Some(schemas) => format!(
+                    "if it is the one in the schema {schemas}, run GRANT USAGE ON SCHEMA {schemas} TO {role}; otherwise {remedy}"
+                ),
+                None => remedy.to_owned(),
+            };
             return Err(Error::Setup(format!(
                 "the role {role} finds no table {table} in the database {database} (search path: {path}): {remedy}"
             )));
         }
         if let Some(missing) = row.take::<Option<String>>()? {
-            return Err(Error::Setup(format!(
-                "the role {role} lacks rights on the table {table}: GRANT {missing} ON {table} TO \"{role}\""
-            )));
+            grants.push(format!("GRANT {missing} ON {table} TO {role}"));
         }
     }
-    Ok(())
+    match grants.is_empty() {
+        true => Ok(()),
+        false => Err(Error::Setup(format!(
+            "the role lacks rights in the database: {}",
+            grants.join("; ")
+        ))),
+    }
 }

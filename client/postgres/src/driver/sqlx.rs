@@ -1,11 +1,16 @@
 //! The driver sqlx.
 
+use std::time::Duration;
+
 use futures::future::BoxFuture;
 use sqlx::postgres::{PgConnection, PgPool, PgRow, Postgres};
-use sqlx::{AssertSqlSafe, Column as _, Executor as _, Row as _, TypeInfo as _};
+use sqlx::{AssertSqlSafe, Column as _, Connection as _, Executor as _, Row as _, TypeInfo as _};
+use tokio::time::timeout;
 
 use super::{Connect, Database, Parameter, Row, Sql, Transaction, Value, unexpected_column};
 use crate::error::{Error, Result, SqlState};
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl From<sqlx::Error> for Error {
     fn from(error: sqlx::Error) -> Self {
@@ -102,7 +107,28 @@ impl Database for PgPool {}
 
 impl Connect for PgPool {
     fn open(&self) -> BoxFuture<'_, Result<Box<dyn Sql>>> {
-        // Through the pool, since its hooks may set the search path or the role.
-        Box::pin(async move { Ok(Box::new(self.acquire().await?.detach()) as Box<dyn Sql>) })
+        Box::pin(async move {
+            // Through the pool, since its hooks may set the search path or the role.
+            match self.acquire().await {
+                Ok(connection) => Ok(Box::new(connection.detach()) as Box<dyn Sql>),
+                Err(sqlx::Error::PoolTimedOut) => Err(cause_of_timeout(self).await),
+                Err(error) => Err(error.into()),
+            }
+        })
     }
+}
+
+/// The pool retries a refused connection until its timeout, and then forgets the cause.
+async fn cause_of_timeout(pool: &PgPool) -> Error {
+    let options = pool.connect_options();
+    let cause = match timeout(PROBE_TIMEOUT, PgConnection::connect_with(&options)).await {
+        Ok(Ok(connection)) => {
+            _ = timeout(PROBE_TIMEOUT, connection.close()).await;
+            return sqlx::Error::PoolTimedOut.into();
+        }
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "it does not answer".to_owned(),
+    };
+    let (host, port) = (options.get_host(), options.get_port());
+    Error::database(format!("no connection to {host}:{port}: {cause}"))
 }

@@ -325,7 +325,7 @@ impl Account {
 pub(super) async fn require(sql: &mut dyn Sql) -> Result<()> {
     let rights = ["SELECT", "INSERT", "UPDATE", "DELETE"];
     let remedy = "create it with `qute_postgres::create_tables`, or with the SQL of `qute_postgres::handler::SCHEMA`";
-    tables::require(sql, "qute_handled", &rights, remedy).await?;
+    tables::require(sql, &[("qute_handled", &rights)], remedy).await?;
     // Some tools copy a table without its comment.
     match only(sql.script_rows(LAYOUT).await?)?.take::<Option<String>>()? {
         Some(layout) if layout != "1" => Err(Error::Setup(format!(

@@ -56,7 +56,7 @@ impl Outbox {
     /// [`Error::Setup`] names a missing table or right.
     pub async fn open(client: &Client, database: &impl Database) -> Result<Self> {
         let mut sql = database.open().await?;
-        tables::require(&mut *sql, "qute_outbox", &["INSERT"], REMEDY).await?;
+        tables::require(&mut *sql, &[("qute_outbox", &["INSERT"])], REMEDY).await?;
         Ok(Self {
             client: client.clone(),
         })

@@ -363,9 +363,7 @@ impl Store for Tables {
 
 async fn connect(database: &dyn Connect) -> Result<Box<dyn Sql>> {
     let mut sql = database.open().await?;
-    for (table, rights) in RIGHTS {
-        tables::require(&mut *sql, table, rights, REMEDY).await?;
-    }
+    tables::require(&mut *sql, &RIGHTS, REMEDY).await?;
     Ok(sql)
 }
 

@@ -206,6 +206,42 @@ async fn missing_table_or_right_and_another_layout_are_named_at_the_start() -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn start_names_a_closed_schema_all_grants_and_a_refused_connection() -> Result<()> {
+    let db = Db::new().await?;
+    let client = Client::lazy(ClientConfig::new("127.0.0.1:1")?)?;
+    qute_postgres::create_tables(&db.pool).await?;
+    let name = db.url.rsplit('/').next().unwrap();
+    db.run(&format!(
+        r#"CREATE ROLE "J ""q"" o'{name}" LOGIN; REVOKE ALL ON SCHEMA public FROM PUBLIC"#
+    ))
+    .await?;
+    let options = (*db.pool.connect_options()).clone();
+    let role = options.clone().username(&format!(r#"J "q" o'{name}"#));
+    let limited = PgPool::connect_with(role).await?;
+    let refusal = async || {
+        let ended = outbox::relay(&client, limited.clone(), pending()).await;
+        let error = ended.unwrap_err().to_string();
+        error[error.find("GRANT").unwrap()..].to_owned()
+    };
+    let usage = refusal().await;
+    assert!(usage.starts_with("GRANT USAGE ON SCHEMA public"), "{usage}");
+    db.run(usage.split(';').next().unwrap()).await?;
+    let grants = refusal().await;
+    assert_eq!(grants.matches("GRANT").count(), 4, "{grants}");
+    db.run(&grants).await?;
+    let soon = tokio::time::sleep(Duration::from_secs(1));
+    outbox::relay(&client, limited.clone(), soon).await?;
+
+    let closed = sqlx::postgres::PgPoolOptions::new()
+        .acquire_timeout(Duration::from_millis(100))
+        .connect_lazy_with(options.port(1));
+    let error = Outbox::open(&client, &closed).await.unwrap_err();
+    let error = error.to_string();
+    assert!(error.contains("no connection to 127.0.0.1:1"), "{error}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn relay_needs_only_the_rights_that_it_names_and_no_data_in_its_tables() -> Result<()> {
     let shop = Shop::open(1).await?;
     let role = shop.db.url.rsplit('/').next().unwrap();
