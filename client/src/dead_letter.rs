@@ -5,6 +5,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use qute_proto::batch::{DEAD_LETTER_IN, DEAD_LETTER_PREFIX, RECORD_BYTES_MAX};
+use qute_proto::checksum::crc32c;
 use qute_proto::v1::Fingerprint;
 
 use crate::record::{ConsumedRecord, Name, Record};
@@ -15,7 +16,7 @@ const PARTITION: &str = "qute-dead-letter-partition";
 const OFFSET: &str = "qute-dead-letter-offset";
 const ERROR: &str = "qute-dead-letter-error";
 const ATTEMPTS: &str = "qute-dead-letter-attempts";
-/// `topic/timestamp/partition/offset/broker time/checksum` of the record that failed first.
+/// `topic/timestamp/checksums of key and value/partition/offset/broker time/checksum of the batch` of the record that failed first.
 pub(crate) const ID: &str = "qute-dead-letter-id";
 const ERROR_BYTES_MAX: usize = 1024;
 
@@ -175,10 +176,10 @@ impl ConsumedRecord {
     }
 
     /// The partition and the fingerprint of the record that this one repeats, if it is a dead letter that has returned to its
-    /// topic. A record of another topic or time has only inherited the header.
+    /// topic. A record with another topic, time, key or value has only inherited the header.
     pub(crate) fn original(&self) -> Option<(u32, Fingerprint)> {
         let id = self.text_of(ID)?;
-        let numbers = id.strip_prefix(&format!("{}/{}/", self.topic, self.timestamp_ms))?;
+        let numbers = id.strip_prefix(&self.id_of_content())?;
         let [partition, offset, time_ms, crc] = Vec::from_iter(numbers.split('/'))[..] else {
             return None;
         };
@@ -189,14 +190,19 @@ impl ConsumedRecord {
 
     fn id(&self) -> String {
         format!(
-            "{}/{}/{}/{}/{}/{}",
-            self.topic,
-            self.timestamp_ms,
+            "{}{}/{}/{}/{}",
+            self.id_of_content(),
             self.partition,
             self.offset,
             self.broker_time_ms,
             self.batch_crc
         )
+    }
+
+    fn id_of_content(&self) -> String {
+        let [key, value] =
+            [&self.key, &self.value].map(|it| crc32c(it.as_deref().unwrap_or_default()));
+        format!("{}/{}/{key:08x}{value:08x}/", self.topic, self.timestamp_ms)
     }
 
     fn text_of(&self, name: &str) -> Option<&str> {

@@ -455,10 +455,8 @@ impl ConsumedRecord {
             timestamp: time_of(self.timestamp_ms),
             ..Record::to(topic)
         };
-        // A copy of a redriven record is new work.
-        if self.dead_letter_origin().is_none() {
-            copy.headers.retain(|header| header.name != dead_letter::ID);
-        }
+        // A copy is new work, which a transactional handler must not skip.
+        copy.headers.retain(|header| header.name != dead_letter::ID);
         copy.mark_copy(|| Some(Arc::clone(&self.topic)));
         copy
     }

@@ -11,9 +11,12 @@ use crate::record::{ConsumedRecord, Record};
 pub fn revived(letter: &ConsumedRecord, topic: &str) -> Record {
     let origin = letter.dead_letter_origin();
     let returns = origin.is_some_and(|origin| origin.topic == topic);
-    let is_kept = |name: &str| !name.starts_with(DEAD_LETTER_PREFIX) || (returns && name == ID);
     let mut record = letter.copy_to(topic);
-    record.headers.retain(|header| is_kept(&header.name));
+    record
+        .headers
+        .retain(|header| !header.name.starts_with(DEAD_LETTER_PREFIX));
+    let id = letter.headers.iter().find(|header| header.name == ID);
+    record.headers.extend(id.filter(|_| returns).cloned());
     record
 }
 

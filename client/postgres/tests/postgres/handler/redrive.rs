@@ -70,6 +70,21 @@ async fn redrive_of_a_record_that_has_had_its_effect_is_skipped_but_a_copy_is_ne
 }
 
 #[tokio::test]
+async fn records_that_a_program_makes_of_a_letter_or_of_a_redriven_record_are_new_work()
+-> Result<()> {
+    let shop = Shop::new(1).await?;
+    shop.send(0..10, 1).await?;
+    shop.catch_up_but_give_up(6).await?;
+    shop.redrive().await?;
+    let letter = shop.fake.records("dead", 0).pop().unwrap();
+    shop.send_record(letter.copy_to("t").value("10")).await?;
+    shop.send_record(raw::revived(&letter, "t").value("11"))
+        .await?;
+    shop.catch_up().await?;
+    shop.assert_effects(0..12).await
+}
+
+#[tokio::test]
 async fn redriven_record_whose_gap_is_closed_is_handled_with_a_warning() -> Result<()> {
     let shop = Shop::new(1).await?;
     shop.send(0..10, 1).await?;
