@@ -34,6 +34,9 @@ const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// The SQLSTATE of a statement that has waited too long for a lock.
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 
+/// The SQLSTATE of a statement that has timed out.
+const QUERY_CANCELED: &str = "57014";
+
 const RIGHTS: [(&str, &[&str]); 4] = [
     ("qute_outbox", &["SELECT", "UPDATE", "DELETE"]),
     ("qute_outbox_refused", &["SELECT", "INSERT"]),
@@ -354,7 +357,18 @@ impl Store for Tables {
 
     fn overdue(&mut self) -> BoxFuture<'_, Result<Vec<String>>> {
         Box::pin(async {
-            let rows = self.run(&format!("{BY_INDEX} {OVERDUE}")).await?;
+            // The search must not outlast the lease, or no relay would get to its second round.
+            let limit_ms = (LEASE / 2).as_millis();
+            let script = format!("{BY_INDEX} SET LOCAL statement_timeout = {limit_ms}; {OVERDUE}");
+            let rows = match self.run(&script).await {
+                Err(error) if error.code() == Some(QUERY_CANCELED) => {
+                    warn!(
+                        "qute_outbox has too many deleted rows to be searched for overdue ones: end the oldest transaction of the database"
+                    );
+                    Vec::new()
+                }
+                rows => rows?,
+            };
             let topics = rows.into_iter().map(|mut it| text(&it.take::<String>()?));
             topics.collect()
         })

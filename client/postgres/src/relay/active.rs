@@ -55,6 +55,8 @@ pub(super) struct Active<'a> {
     pub(super) has_refused: bool,
     /// It cannot use the cluster at all, whereas another relay perhaps can.
     pub(super) is_cut_off: bool,
+    /// So many topics are unknown that a grace for the missing ones would hold back the rows of all others.
+    is_crowded: bool,
     /// A partition has answered since the last probe was due.
     has_answers: bool,
     written_at: Instant,
@@ -91,6 +93,7 @@ impl<'a> Active<'a> {
             warnings: Warnings::default(),
             has_refused: false,
             is_cut_off: false,
+            is_crowded: false,
             has_answers: false,
             written_at: now,
             found_rows_at: now,
@@ -206,7 +209,9 @@ impl<'a> Active<'a> {
                 ranges.push(range);
             }
         }
-        if self.topics.values().filter(|it| it.is_unknown()).count() < UNKNOWN_TOPICS_MAX {
+        let unknown = self.topics.values().filter(|it| it.is_unknown()).count();
+        self.is_crowded = unknown >= UNKNOWN_TOPICS_MAX / 2;
+        if unknown < UNKNOWN_TOPICS_MAX {
             ranges.push(Range {
                 lane: NEW,
                 from: i64::MIN,
@@ -328,7 +333,11 @@ impl<'a> Active<'a> {
             Done::Lookup(name, result) => {
                 self.lookups -= 1;
                 if let Some(topic) = self.topics.get_mut(&name) {
-                    topic.end_lookup(result, self.plan.grace);
+                    let grace = match result {
+                        Err(Obstacle::Missing(_)) if self.is_crowded => Duration::ZERO,
+                        _ => self.plan.grace,
+                    };
+                    topic.end_lookup(result, grace);
                 }
                 name
             }
