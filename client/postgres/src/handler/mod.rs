@@ -9,12 +9,14 @@
 //! | `attempt.rs` | one call, from `BEGIN` to `COMMIT` |
 //! | `excuse.rs` | which failures use up an attempt |
 //! | `pruner.rs` | keeping the table small, and noticing a database that has gone back |
+//! | `rival.rs` | noticing a group of the same name in another cluster |
 
 mod attempt;
 mod call;
 mod excuse;
 mod pool;
 mod pruner;
+mod rival;
 mod span;
 mod table;
 mod warning;

@@ -22,6 +22,7 @@ use tracing::warn;
 
 use super::attempt::Worker;
 use super::pool::Pool;
+use super::rival::{Finding, Rival};
 use super::span::{self, Change, GAPS_KEPT, Kind, Span};
 use super::table::{self, Account, BEGIN, PAGE};
 use super::warning::Warning;
@@ -53,6 +54,15 @@ impl Recent {
         if offsets.len() == PAGE {
             self.full.notify_one();
         }
+    }
+
+    /// Returns offsets that could not be looked up. It starts no round, which would fail again at once.
+    fn put_back(&self, account: Account, mut offsets: Vec<u64>) {
+        let mut all = self.offsets.lock();
+        let newer = all.entry(account).or_default();
+        offsets.append(newer);
+        offsets.truncate(10 * PAGE);
+        *newer = offsets;
     }
 
     /// Has the next round join the account's records.
@@ -105,8 +115,10 @@ pub(super) struct Pruner<P: Pool> {
     owed: Vec<Step>,
     /// The last offset that was found in each account. A database that goes back loses it first.
     last_found: BTreeMap<Account, u64>,
-    /// The cluster, and the time of the database from which no other cluster may write rows of the group.
-    sole_since: Option<(Vec<u8>, i64)>,
+    /// The worker's cluster, and what others have written since it has had that one.
+    rival: (Vec<u8>, Rival),
+    /// The next sweep comes soon.
+    suspects_rival: bool,
     failure_warning: Warning,
     skip_warning: Warning,
 }
@@ -146,7 +158,8 @@ impl<P: Pool> Pruner<P> {
             sql: Some(sql),
             owed,
             last_found: BTreeMap::new(),
-            sole_since: None,
+            rival: Default::default(),
+            suspects_rival: false,
             failure_warning: Warning::default(),
             skip_warning: Warning::default(),
         })
@@ -162,7 +175,12 @@ impl<P: Pool> Pruner<P> {
             }
             self.worker.close_idle_connections();
             if sweeps {
-                sweep_at = Instant::now() + SWEEP;
+                sweep_at = Instant::now()
+                    + if self.suspects_rival {
+                        SWEEP / 6
+                    } else {
+                        SWEEP
+                    };
             }
             if self.worker.skipped.load(Relaxed) > 0 && self.skip_warning.is_due() {
                 self.warn_of_skipped();
@@ -234,11 +252,7 @@ impl<P: Pool> Pruner<P> {
 
     fn on_failure(&mut self, step: Step, error: &Error) {
         match step {
-            Step::Find(account, offsets) => {
-                offsets
-                    .into_iter()
-                    .for_each(|offset| self.worker.recent.note(account.clone(), offset));
-            }
+            Step::Find(account, offsets) => self.worker.recent.put_back(account, offsets),
             Step::Compare(..) => self.owed.push(step),
             Step::Join(account, _) => self.worker.recent.revisit(&account),
             // The worker may have no rights on the topics of other groups.
@@ -303,18 +317,24 @@ impl<P: Pool> Pruner<P> {
             }
             Step::Survey => {
                 let cluster = cluster_of(client).await?;
-                let known = self
-                    .sole_since
-                    .as_ref()
-                    .filter(|(known, _)| *known == cluster);
-                let since_ms = table::require_one_cluster(
-                    sql,
-                    group,
-                    &cluster,
-                    known.map(|(_, since_ms)| *since_ms),
-                )
-                .await?;
-                self.sole_since = Some((cluster, since_ms));
+                let (now_ms, written_ms) = table::last_foreign_write(sql, group, &cluster).await?;
+                if self.rival.0 != cluster {
+                    self.rival = (cluster, Rival::default());
+                }
+                let finding = self.rival.1.judge(now_ms, written_ms);
+                self.suspects_rival = finding == Finding::Suspected;
+                let cause = format!(
+                    "a group '{group}' of another cluster writes to the same table qute_handled"
+                );
+                match finding {
+                    Finding::Alone => {}
+                    Finding::Suspected => warn!("{cause}: the run ends if that goes on"),
+                    Finding::Proven => {
+                        return Err(Error::Setup(format!(
+                            "{cause}: give one of them another name or another schema"
+                        )));
+                    }
+                }
                 survey(sql, client, group).await
             }
             Step::Expire(account, spans) => expire(sql, client, account, spans).await,

@@ -14,6 +14,7 @@ CREATE TABLE IF NOT EXISTS qute_handled (
     changed_at timestamptz NOT NULL DEFAULT now(),
     closed_below bigint NOT NULL DEFAULT 0, -- below this offset, a range can have records without an effect
     is_obsolete boolean NOT NULL DEFAULT false,
+    reviewed_at timestamptz NOT NULL DEFAULT now(),
     PRIMARY KEY (group_name, topic, partition, kind, last_offset, broker_time_ms, checksum, first_offset)
 ) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_cost_delay = 0);
 

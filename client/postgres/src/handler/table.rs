@@ -92,10 +92,10 @@ const REMOVE_OBSOLETE: &str = concat!(
     "DELETE FROM ",
     of_account!(),
     with_keys!(),
-    " AND is_obsolete AND changed_at < now() - interval '30 days'"
+    " AND is_obsolete AND reviewed_at < now() - interval '30 days'"
 );
 const TOUCH: &str = concat!(
-    "UPDATE qute_handled SET changed_at = now(), is_obsolete = ($9 = 1), cluster = $10
+    "UPDATE qute_handled SET reviewed_at = now(), is_obsolete = ($9 = 1), cluster = $10
     WHERE group_name = $1 AND topic = $2 AND partition = $3",
     with_keys!()
 );
@@ -129,14 +129,13 @@ const SUMMARIES: &str = "
     FROM qute_handled WHERE group_name = $1 GROUP BY topic, partition";
 
 const OTHER_CLUSTER: &str = "
-    SELECT since, EXISTS (
-        SELECT FROM qute_handled WHERE group_name = $1 AND cluster <> $2 AND changed_at > to_timestamp(since / 1000.0)
-    ) FROM coalesce($3, ceil(extract(epoch FROM now()) * 1000)::bigint) since";
+    SELECT ceil(extract(epoch FROM now()) * 1000)::bigint, floor(extract(epoch FROM max(changed_at)) * 1000)::bigint
+    FROM qute_handled WHERE group_name = $1 AND cluster <> $2";
 
 /// Only its own cluster knows whether the records of another group are gone.
 const OLD: &str = concat!(
     "SELECT group_name, topic, partition, ", span_columns!(), " FROM qute_handled
-    WHERE changed_at < now() - interval '30 days' AND (group_name = $1 OR cluster = $2) ORDER BY random() LIMIT $3"
+    WHERE reviewed_at < now() - interval '30 days' AND (group_name = $1 OR cluster = $2) ORDER BY random() LIMIT $3"
 );
 
 /// What one group has handled in one partition. Topics count by name, since a restore gives them new ids.
@@ -351,26 +350,15 @@ pub(super) async fn summaries(sql: &mut dyn Sql, group: &Arc<str>) -> Result<Vec
     rows.into_iter().map(summary).collect()
 }
 
-/// Fails if a worker of another cluster has written a row of the group since this time of the database, by default its present
-/// one. Returns that time.
-pub(super) async fn require_one_cluster(
+/// The time of the database, and that at which a worker of another cluster has last written a row of the group.
+pub(super) async fn last_foreign_write(
     sql: &mut dyn Sql,
     group: &str,
     cluster: &[u8],
-    since_ms: Option<i64>,
-) -> Result<i64> {
-    let parameters = [
-        Parameter::Text(group),
-        Parameter::Bytes(Some(cluster)),
-        Parameter::Int(since_ms),
-    ];
+) -> Result<(i64, Option<i64>)> {
+    let parameters = [Parameter::Text(group), Parameter::Bytes(Some(cluster))];
     let mut row = only(sql.query(OTHER_CLUSTER, &parameters).await?)?;
-    match (row.take()?, row.take()?) {
-        (since_ms, false) => Ok(since_ms),
-        (_, true) => Err(Error::Setup(format!(
-            "a group '{group}' of another cluster writes to the same table qute_handled: give one of them another name or another schema"
-        ))),
-    }
+    Ok((row.take()?, row.take()?))
 }
 
 /// Some spans that have not changed for 30 days, of this group or of any group of this cluster.

@@ -196,7 +196,7 @@ async fn old_rows_go_with_their_records_and_stay_otherwise() -> Result<()> {
         (log.log_start, log.next_offset) = (9, 9);
     });
     let age = "
-        UPDATE qute_handled SET changed_at = now() - interval '31 days' WHERE group_name <> 'young';
+        UPDATE qute_handled SET reviewed_at = now() - interval '31 days' WHERE group_name <> 'young';
         UPDATE qute_handled SET cluster = 'another' WHERE group_name = 'abroad'";
     shop.db.run(age).await?;
     // The first finding removes nothing, since a topic can be gone only for its restore.
@@ -206,7 +206,7 @@ async fn old_rows_go_with_their_records_and_stay_otherwise() -> Result<()> {
                 .run_in_transaction(shop.db.pool.clone(), with_sqlx, stop)
         });
         shop.until_count(
-            "qute_handled WHERE changed_at < now() - interval '30 days'",
+            "qute_handled WHERE reviewed_at < now() - interval '30 days'",
             1,
         )
         .await?;
@@ -328,7 +328,13 @@ async fn group_of_another_cluster_in_the_same_table_ends_the_run() -> Result<()>
     let run =
         shop.group()
             .run_in_transaction(shop.db.pool.clone(), with_sqlx, std::future::pending());
-    let error = tokio::time::timeout(PATIENCE, run).await?.unwrap_err();
+    let write_again = async {
+        shop.until_warned("the run ends if that goes on").await?;
+        shop.db.run("INSERT INTO qute_handled VALUES ('totals', 't', 0, 'lost', 5, 5, 1, 1, '', 'another', 0, now() + interval '62 minutes')").await
+    };
+    let (ended, written) = tokio::join!(tokio::time::timeout(PATIENCE, run), write_again);
+    written?;
+    let error = ended?.unwrap_err();
     assert!(error.to_string().contains("of another cluster"), "{error}");
     Ok(())
 }
