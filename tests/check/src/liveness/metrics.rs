@@ -21,7 +21,9 @@ fn wrong_series(seen: &Observation, scrape: &Samples) -> Option<String> {
         if !series.insert((&it.name, &it.labels)) {
             return Some(format!("a series stands twice: {it:?}"));
         }
-        let is_deleted = !topics.contains(it.labels.get("topic")?.as_str());
+        // A relay reports the rows of a missing topic until they are deleted.
+        let is_of_relay = it.labels.get("kind").is_some_and(|kind| kind == "relay");
+        let is_deleted = !is_of_relay && !topics.contains(it.labels.get("topic")?.as_str());
         is_deleted.then(|| format!("a deleted topic has a series: {it:?}"))
     })
 }
