@@ -304,7 +304,8 @@ mod tests {
     #[test]
     fn copy_of_a_record_that_level_3_has_redriven_has_its_origin_where_it_fails() {
         let mut redriven = read(DeadLetter::to("orders").record(&failed(), &"one", 3));
-        redriven.headers.retain(|it| it.name != DEAD_LETTER_IN);
+        let is_newer = |name: &str| name == DEAD_LETTER_IN || name == ID;
+        redriven.headers.retain(|it| !is_newer(&it.name));
         assert_eq!(redriven.copy_to("orders").headers, redriven.headers);
         let copy = read(redriven.copy_to("next.orders"));
         let again = read(DeadLetter::to("dead").record(&copy, &"two", 2));

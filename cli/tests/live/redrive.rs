@@ -49,12 +49,10 @@ async fn letter_goes_to_the_topic_in_which_it_has_failed_last() {
     give_up_all(&cluster, "out").await;
     ok(&cluster, "redrive dead --execute").await;
     assert_eq!(ok(&cluster, "consume out -e").await.text(), "a\na\n");
-    assert!(
-        !ok(&cluster, "consume out -e --output jsonl")
-            .await
-            .text()
-            .contains("qute-")
-    );
+    let returned = ok(&cluster, "consume out -e --output jsonl").await;
+    let returned = returned.text();
+    assert_eq!(returned.matches("qute-").count(), 1, "{returned}");
+    assert!(returned.contains("qute-dead-letter-id"), "{returned}");
 
     cluster.create_topic("copy", 1).await.unwrap();
     let export = ok(&cluster, "consume dead -e --output jsonl").await.out;
