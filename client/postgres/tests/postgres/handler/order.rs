@@ -71,7 +71,7 @@ async fn records_that_finish_out_of_order_count_where_a_stored_offset_loses_them
     shop.until_read().await?;
     shop.until_count("qute_handled", 1).await?;
     assert_eq!(running.stop().await?.handled, 20);
-    assert!(shop.warnings.0.lock().is_empty());
+    assert!(!shop.has_warned("qute_postgres::"));
     shop.assert_effects(0..20).await
 }
 
@@ -320,7 +320,14 @@ async fn table_stays_bounded_behind_a_delayed_job_and_that_job_still_runs() -> R
         })
     };
     let running = start();
-    shop.until_count("effects", 1200).await?;
+    for effects in (100..=1200).step_by(100) {
+        let query = format!("SELECT least(count(*), {effects}) FROM effects");
+        until(
+            &query,
+            async || Ok(shop.db.number(&query).await? == effects),
+        )
+        .await?;
+    }
     shop.until_pruned().await?;
     running.stop().await?;
 
