@@ -8,7 +8,7 @@ use qute_proto::batch::{DEAD_LETTER_IN, DEAD_LETTER_PREFIX, RECORD_BYTES_MAX};
 use qute_proto::checksum::crc32c;
 use qute_proto::v1::Fingerprint;
 
-use crate::record::{ConsumedRecord, Name, Record};
+use crate::record::{ConsumedRecord, DEAD_LETTER_ID, Name, Record};
 use crate::retry::with_causes;
 
 const TOPIC: &str = "qute-dead-letter-topic";
@@ -16,8 +16,6 @@ const PARTITION: &str = "qute-dead-letter-partition";
 const OFFSET: &str = "qute-dead-letter-offset";
 const ERROR: &str = "qute-dead-letter-error";
 const ATTEMPTS: &str = "qute-dead-letter-attempts";
-/// `topic/timestamp/checksums of key and value/partition/offset/broker time/checksum of the batch` of the record that failed first.
-pub(crate) const ID: &str = "qute-dead-letter-id";
 const ERROR_BYTES_MAX: usize = 1024;
 
 /// Builds records for a dead-letter topic. They keep the failed record's key, value, headers and
@@ -113,7 +111,7 @@ impl DeadLetter {
         let before = before.filter(|origin| !origin.is_copy || origin.topic == *failed.topic);
         let earlier = before.as_ref().map_or(0, |origin| origin.attempts);
         let id = match before.is_some() || failed.original().is_some() {
-            true => failed.text_of(ID).map(str::to_owned),
+            true => failed.text_of(DEAD_LETTER_ID).map(str::to_owned),
             false => Some(failed.id()),
         };
         let (topic, partition, offset) = match before {
@@ -143,7 +141,7 @@ impl DeadLetter {
             let record = identified.as_batch_record(0);
             record.check().is_ok() && record.counted_bytes() == counted_bytes
         };
-        let identified = id.map(|id| letter.clone().header(ID, id));
+        let identified = id.map(|id| letter.clone().header(DEAD_LETTER_ID, id));
         identified.filter(fits).unwrap_or(letter)
     }
 }
@@ -178,7 +176,7 @@ impl ConsumedRecord {
     /// The partition and the fingerprint of the record that this one repeats, if it is a dead letter that has returned to its
     /// topic. A record with another topic, time, key or value has only inherited the header.
     pub(crate) fn original(&self) -> Option<(u32, Fingerprint)> {
-        let id = self.text_of(ID)?;
+        let id = self.text_of(DEAD_LETTER_ID)?;
         let numbers = id.strip_prefix(&self.id_of_content())?;
         let [partition, offset, time_ms, crc] = Vec::from_iter(numbers.split('/'))[..] else {
             return None;
@@ -304,7 +302,7 @@ mod tests {
     #[test]
     fn copy_of_a_record_that_level_3_has_redriven_has_its_origin_where_it_fails() {
         let mut redriven = read(DeadLetter::to("orders").record(&failed(), &"one", 3));
-        let is_newer = |name: &str| name == DEAD_LETTER_IN || name == ID;
+        let is_newer = |name: &str| name == DEAD_LETTER_IN || name == DEAD_LETTER_ID;
         redriven.headers.retain(|it| !is_newer(&it.name));
         assert_eq!(redriven.copy_to("orders").headers, redriven.headers);
         let copy = read(redriven.copy_to("next.orders"));

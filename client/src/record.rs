@@ -12,9 +12,11 @@ use serde::de::{DeserializeOwned, Error as _, Unexpected};
 #[cfg(feature = "json")]
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::dead_letter;
 use crate::env;
 use crate::retry::CodecError;
+
+/// `topic/timestamp/checksums of key and value/partition/offset/broker time/checksum of the batch` of the record that failed first.
+pub(crate) const DEAD_LETTER_ID: &str = "qute-dead-letter-id";
 
 /// The header of [`Record::deliver_at`].
 const DELIVER_AT: &str = "qute-deliver-at";
@@ -306,7 +308,7 @@ impl Record {
         let mut names = self.headers.iter().map(|header| header.name.as_str());
         if names
             .clone()
-            .any(|name| name.starts_with(DEAD_LETTER_PREFIX) && name != dead_letter::ID)
+            .any(|name| name.starts_with(DEAD_LETTER_PREFIX) && name != DEAD_LETTER_ID)
             && names.all(|name| name != DEAD_LETTER_IN)
             && let Some(source) = source().filter(|source| *source != self.topic)
         {
@@ -456,7 +458,7 @@ impl ConsumedRecord {
             ..Record::to(topic)
         };
         // A copy is new work, which a transactional handler must not skip.
-        copy.headers.retain(|header| header.name != dead_letter::ID);
+        copy.headers.retain(|header| header.name != DEAD_LETTER_ID);
         copy.mark_copy(|| Some(Arc::clone(&self.topic)));
         copy
     }

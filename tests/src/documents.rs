@@ -98,7 +98,10 @@ fn metrics_page_lists_exactly_the_metrics_of_the_client() {
     let (_, section) = page.split_once("## Client").unwrap();
     let listed: BTreeSet<String> = section.lines().filter_map(listed_metric).collect();
     let mut used = BTreeSet::new();
-    for file in crate::layers::rust_files(&root().join("client")) {
+    let mut files = crate::layers::rust_files(&root().join("client"));
+    // Its tables have such names too.
+    files.retain(|file| !file.starts_with(root().join("client/postgres")));
+    for file in files {
         let source = std::fs::read_to_string(file).unwrap();
         used.extend(source.split("\"qute_").skip(1).filter_map(used_metric));
     }

@@ -3,8 +3,7 @@
 use qute_proto::batch::DEAD_LETTER_PREFIX;
 use qute_proto::v1::Fingerprint;
 
-use crate::dead_letter::ID;
-use crate::record::{ConsumedRecord, Record};
+use crate::record::{ConsumedRecord, DEAD_LETTER_ID, Record};
 
 /// A dead letter's record as it was before it failed. In the topic of its origin, it also names its [`original`].
 #[must_use]
@@ -15,7 +14,10 @@ pub fn revived(letter: &ConsumedRecord, topic: &str) -> Record {
     record
         .headers
         .retain(|header| !header.name.starts_with(DEAD_LETTER_PREFIX));
-    let id = letter.headers.iter().find(|header| header.name == ID);
+    let id = letter
+        .headers
+        .iter()
+        .find(|header| header.name == DEAD_LETTER_ID);
     record.headers.extend(id.filter(|_| returns).cloned());
     record
 }

@@ -5,7 +5,7 @@ macro_rules! settings {
     ($field:ident of $owner:literal: $($(#[$doc:meta])* fn $name:ident($($argument:ident: $kind:ty),*);)*) => {$(
         $(#[$doc])*
         #[doc = ""]
-        #[doc = concat!("[`", $owner, "::", stringify!($name), "`](crate::", $owner, "::", stringify!($name), ") has the details.")]
+        #[doc = concat!("[`", $owner, "::", stringify!($name), "`](crate::consumer::", $owner, "::", stringify!($name), ") has the details.")]
         pub fn $name(mut self, $($argument: $kind),*) -> Self {
             self.plan.$field = self.plan.$field.$name($($argument),*);
             self
