@@ -3,14 +3,19 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use qute_proto::batch::{BatchError, BatchView, Record};
+use qute_proto::batch::{BatchError, BatchView, Record, RecordHeader};
 use qute_proto::ids::PartitionId;
 use qute_proto::v1;
+use tokio::time::Instant;
 
 use crate::loans::LoanEpochs;
 use crate::record::ConsumedRecord;
+
+/// Most jobs are finished by then. Without this limit, a slow queue would take months to fill the cache with them, like a leak.
+const KEPT_FOR: Duration = Duration::from_secs(60);
 
 /// The leader epoch in which a batch was fetched, and the epochs of its loan. Under others, its offsets can have other records.
 pub(super) type Epoch = (u64, LoanEpochs);
@@ -24,6 +29,7 @@ struct CachedBatch {
     /// Empty until the first use.
     records: Vec<Record>,
     bytes: usize,
+    fetched_at: Instant,
 }
 
 /// See the module header.
@@ -51,10 +57,11 @@ impl BatchCache {
         id: PartitionId,
         epoch: Epoch,
         fetched: v1::FetchedBatch,
+        now: Instant,
     ) -> Result<u32, BatchError> {
         let (key, bytes) = (
             (id, epoch, fetched.base_offset),
-            fetched.batch.len() + 2 * size_of::<CachedBatch>(),
+            fetched.batch.len() + 2 * size_of::<(Key, CachedBatch)>(),
         );
         let view = BatchView::parse(fetched.batch)?;
         let records = view.header().record_count;
@@ -66,6 +73,7 @@ impl BatchCache {
                 broker_time_ms: fetched.broker_time_ms,
                 records: Vec::new(),
                 bytes,
+                fetched_at: now,
             }
         });
         Ok(records)
@@ -108,8 +116,10 @@ impl BatchCache {
         if batch.records.is_empty() {
             batch.records = batch.view.records()?.collect::<Result<_, _>>()?;
             let body = usize::try_from(batch.view.header().uncompressed_bytes).unwrap_or(0);
-            let grown =
-                body.saturating_sub(batch.view.as_bytes().len()) + size_of_val(&*batch.records);
+            let headers = batch.records.iter().map(|it| it.headers.capacity());
+            let grown = body.saturating_sub(batch.view.as_bytes().len())
+                + batch.records.capacity() * size_of::<Record>()
+                + headers.sum::<usize>() * size_of::<RecordHeader>();
             batch.bytes += grown;
             self.bytes += grown;
         }
@@ -138,9 +148,12 @@ impl BatchCache {
         Ok(records.collect())
     }
 
-    /// Drops the oldest batches until the rest fits. The last one stays, however large it is.
-    pub(super) fn trim(&mut self) {
-        while self.bytes > self.bytes_max && self.order.len() > 1 {
+    /// Drops the expired batches, and the oldest ones until the rest fits. The last one is never dropped for its size.
+    pub(super) fn trim(&mut self, now: Instant) {
+        while let Some(first) = self.order.front().and_then(|key| self.batches.get(key))
+            && (first.fetched_at + KEPT_FOR <= now
+                || self.bytes > self.bytes_max && self.order.len() > 1)
+        {
             let oldest = self
                 .order
                 .pop_front()
@@ -152,5 +165,76 @@ impl BatchCache {
     /// Drops everything.
     pub(super) fn clear(&mut self) {
         *self = Self::new(self.bytes_max);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use qute_proto::batch::{BatchBuilder, Codec, ProducerStamp, RecordRef};
+    use qute_proto::ids::{ProducerId, TopicId};
+
+    use super::*;
+    use crate::env;
+
+    const ID: PartitionId = PartitionId {
+        topic: TopicId::CLUSTER,
+        partition: 0,
+    };
+
+    fn insert(cache: &mut BatchCache, offset: u64, headers: usize) {
+        let header = RecordHeader {
+            name: "h".to_owned(),
+            value: None,
+        };
+        let mut builder = BatchBuilder::new(usize::MAX);
+        let record = RecordRef {
+            timestamp_ms: 0,
+            key: None,
+            value: Some(b"job"),
+            headers: &vec![header; headers],
+        };
+        builder.push(&record).unwrap();
+        let stamp = ProducerStamp {
+            producer_id: ProducerId(0),
+            epoch: 0,
+            base_sequence: 0,
+        };
+        let fetched = v1::FetchedBatch {
+            base_offset: offset,
+            batch: builder.finish(Codec::None).unwrap().seal(stamp),
+            ..Default::default()
+        };
+        let inserted = cache.insert(ID, Epoch::default(), fetched, env::now());
+        assert_eq!(inserted.unwrap(), 1);
+    }
+
+    fn has(cache: &mut BatchCache, offset: u64) -> bool {
+        let read = cache.read(&"t".into(), ID, Epoch::default(), &(offset..offset + 1));
+        !read.unwrap().is_empty()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn batches_of_a_slow_queue_do_not_pile_up() {
+        let mut cache = BatchCache::new(8 << 20);
+        for offset in 0..100 {
+            insert(&mut cache, offset, 0);
+            tokio::time::advance(Duration::from_secs(25)).await;
+            cache.trim(env::now());
+        }
+        let kept = Vec::from_iter((0..100).filter(|it| has(&mut cache, *it)));
+        assert_eq!(kept, [98, 99]);
+        cache.trim(env::deadline(KEPT_FOR));
+        assert_eq!((cache.batches.len(), cache.bytes), (0, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn decoded_headers_count_towards_the_limit() {
+        let mut cache = BatchCache::new(10 * 50 * size_of::<RecordHeader>());
+        for offset in 0..100 {
+            insert(&mut cache, offset, 50);
+            assert!(has(&mut cache, offset));
+            cache.trim(env::now());
+        }
+        assert!((2..10).contains(&cache.batches.len()));
     }
 }

@@ -161,7 +161,7 @@ impl Reader {
                 self.fail(claim, error);
             }
         }
-        self.cache.trim();
+        self.cache.trim(env::now());
     }
 
     fn fill_loan(
@@ -293,7 +293,7 @@ impl Reader {
             let (base, bytes) = (batch.base_offset, batch.batch.len());
             let records = self
                 .cache
-                .insert(id, epoch, batch)
+                .insert(id, epoch, batch, env::now())
                 .map_err(|error| Error::batch(&error))?;
             if number == 0 && base.saturating_add(records.into()) <= offset {
                 return Err(Error::new(
