@@ -64,6 +64,8 @@ pub(super) struct Task {
     has_started: Cell<bool>,
     /// The partitions that lag, with their commits and since when they have these.
     lagging: RefCell<BTreeMap<GroupPartition, (Option<u64>, Instant)>>,
+    /// When this process has first seen the lags.
+    first_round: Cell<Option<Instant>>,
     /// The newest loss of each topic, and when it was found.
     losses: RefCell<BTreeMap<String, (String, Instant)>>,
 }
@@ -82,6 +84,7 @@ impl Task {
             is_owner: Cell::new(false),
             has_started: Cell::new(false),
             lagging: RefCell::default(),
+            first_round: Cell::new(None),
             losses: RefCell::default(),
         }
     }
@@ -147,6 +150,8 @@ impl Task {
     /// The topics that do not advance, each with the cause.
     fn stuck(&self, lags: &[&PartitionLag]) -> BTreeMap<String, String> {
         let before = self.lagging.take();
+        let now = Instant::now();
+        self.first_round.update(|it| it.or(Some(now)));
         let mut stuck = BTreeMap::new();
         for lag in lags {
             let mut cause = lag.error.as_ref().map(|it| of_source(it).message);
@@ -154,7 +159,7 @@ impl Task {
                 let same = before
                     .get(&lag.partition)
                     .filter(|(offset, _)| *offset == lag.committed);
-                let since = same.map_or_else(Instant::now, |(_, since)| *since);
+                let since = same.map_or(now, |(_, since)| *since);
                 self.lagging
                     .borrow_mut()
                     .insert(lag.partition.clone(), (lag.committed, since));
@@ -170,6 +175,13 @@ impl Task {
             stuck.extend(cause.map(|it| (topic_of(lag).to_owned(), it)));
         }
         stuck
+    }
+
+    /// Whether the partition may have been stuck under former owners: it is far behind, and this one has not seen it advance.
+    fn is_in_doubt(&self, lag: &PartitionLag) -> bool {
+        let lagging = self.lagging.borrow();
+        let since = lagging.get(&lag.partition).map(|(_, since)| *since);
+        lag.age >= Some(STUCK_AFTER) && since.is_some() && since == self.first_round.get()
     }
 }
 
@@ -213,6 +225,8 @@ pub(super) async fn report(mirroring: &Mirroring<'_>, lags: &[PartitionLag], beg
     ) {
         (Err(error), _) => Outcome::Failed(of_destination(&error).message),
         (Ok(_), Some(cause)) if healthy.is_empty() => Outcome::Failed(cause.clone()),
+        // If its owners keep changing and copy nothing, the task becomes late.
+        (Ok(_), None) if lags.iter().any(|it| task.is_in_doubt(it)) => return,
         (Ok(_), _) => Outcome::Succeeded,
     };
     let mut report = task.template.with(outcome);
@@ -243,6 +257,31 @@ mod tests {
     use qute_client::testing::Cluster;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn new_owner_doubts_an_old_backlog_until_it_advances() {
+        let cluster = Cluster::new().topic("t", 1);
+        let (client, options) = (cluster.client(), Options::new(Vec::new()));
+        let consumer = client.consumer("t").group("g").open().await.unwrap();
+        let mut lags = client.groups().lags(&["g"]).await.unwrap();
+        let mut lag = lags.remove(0).unwrap().partitions.remove(0);
+        consumer.close(STUCK_AFTER).await.unwrap();
+
+        let task = Task::new(&client, &client, &options, "g");
+        let (young, old) = (Duration::from_secs(1), Duration::from_mins(9));
+        for (committed, age, is_in_doubt) in [
+            (3, young, false),
+            (3, old, true),
+            (3, old, true),
+            (4, old, false),
+            (4, old, false),
+        ] {
+            (lag.committed, lag.lag, lag.age) = (Some(committed), Some(10), Some(age));
+            assert!(task.stuck(&[&lag]).is_empty());
+            assert_eq!(task.is_in_doubt(&lag), is_in_doubt);
+            tokio::time::advance(Duration::from_secs(5)).await;
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn loss_is_reported_for_a_day() {
