@@ -42,10 +42,10 @@ def error_of(answer):
     return code, answer.json()["message"]
 
 
-def start_poll(gateway, url):
+def start_poll(gateway, url, visibility_s=600):
     """Returns the connection of a long poll on an empty queue."""
     connection = gateway.connect()
-    request = json.dumps({"QueueUrl": url, "WaitTimeSeconds": 20, "VisibilityTimeout": 600})
+    request = json.dumps({"QueueUrl": url, "WaitTimeSeconds": 20, "VisibilityTimeout": visibility_s})
     connection.request("POST", "/", request, {"X-Amz-Target": "AmazonSQS.ReceiveMessage"})
     catch_up(gateway, url)
     return connection
@@ -306,4 +306,17 @@ def test_long_poll_of_a_deleted_queue_hides_nothing_in_its_successor(gateway, ot
         assert messages[0]["Body"] == "new"
     else:
         assert bodies_of(poll) == ["new"]
+    assert counts(other, url) == (0, 1, 0)
+
+
+def test_long_poll_of_a_deleted_queue_takes_the_timeout_of_its_successor(gateway, other, queue):
+    url = queue(VisibilityTimeout=0)
+    poll = start_poll(gateway, url, visibility_s=None)
+    other.delete_queue(QueueUrl=url)
+    other.create_queue(QueueName=name_of(url), Attributes={"VisibilityTimeout": "600"})
+    other.send_message(QueueUrl=url, MessageBody="new")
+    with closing(poll):
+        # The gateway may have looked while there was no queue.
+        if poll.getresponse().status != 200:
+            receive(other, url)
     assert counts(other, url) == (0, 1, 0)

@@ -3,6 +3,8 @@
 import json
 import sys
 
+import pytest
+
 from cluster import until
 from gateways import counts, name_of, receive, redrive_policy, while_running
 from programs import handled, start_worker
@@ -67,6 +69,8 @@ def test_create_queue_adopts_a_topic_with_its_records_and_partitions(cluster, sq
     for partition in range(3):
         qute(f"produce {name} -p {partition}", [str(partition)])
     assert "QueueUrls" not in sqs.list_queues(QueueNamePrefix=name)
+    with pytest.raises(sqs.exceptions.QueueDoesNotExist, match="CreateQueue adopts it"):
+        sqs.get_queue_url(QueueName=name)
     url = queue(name)
     assert bodies(receive(sqs, url, 3)) == ["0", "1", "2"]
     sqs.delete_queue(QueueUrl=url)

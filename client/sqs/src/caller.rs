@@ -14,7 +14,7 @@ use crate::member::Member;
 use crate::shared::Shared;
 
 /// SDKs wait 30 s or longer for an answer.
-const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
 const BUFFER_BYTES: usize = 16 << 20;
 
 pub(crate) struct Caller {

@@ -84,6 +84,16 @@ impl Error {
         NO_QUEUE.because("The specified queue does not exist.")
     }
 
+    pub(crate) fn not_adopted() -> Self {
+        NO_QUEUE.because(
+            "The specified queue does not exist. A topic has its name, and CreateQueue adopts it.",
+        )
+    }
+
+    pub(crate) fn no_memory() -> Self {
+        UNAVAILABLE.because("The gateway's --memory is in use.")
+    }
+
     pub(crate) fn missing(parameter: &str) -> Self {
         MISSING.because(format!(
             "The request must contain the parameter {parameter}."

@@ -167,7 +167,14 @@ impl Service {
                 let read = self.read(action, body).await?;
                 let now = i64::try_from(qute_env::time::unix_ms() / 1000).unwrap_or_default();
                 signature.verify(head, &read.0, &token, now)?;
-                (callers.log_in(&token).await?, read)
+                let began = Instant::now();
+                match callers.log_in(&token).await {
+                    Ok(caller) => (caller, read),
+                    Err(error) => {
+                        return Box::pin(action.fail(&self.shared, read.0, began, error.into()))
+                            .await;
+                    }
+                }
             }
         };
         let is_encrypted = self.shared.config.certificate.is_some()
@@ -196,8 +203,7 @@ impl Service {
         if bytes > SMALL_BODY_BYTES {
             // The body, what is parsed from it, and the producer's copy.
             let reserved = timeout(BODY_TIMEOUT, self.shared.requests.reserve(3 * bytes)).await;
-            let full = |_| error::UNAVAILABLE.because("The gateway's --memory is in use.");
-            memory = Some(reserved.map_err(full)?);
+            memory = Some(reserved.map_err(|_| Error::no_memory())?);
         }
         match timeout(BODY_TIMEOUT, collect(Limited::new(body, bytes_max), bytes)).await {
             Ok(Ok(collected)) => Ok((collected, memory)),

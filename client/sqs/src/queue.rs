@@ -45,7 +45,7 @@ impl Queue {
         if !is_name(name) || qute_proto::topic::check_name(name).is_err() {
             return Err(Error::no_queue());
         }
-        Self::of(Topic::current(client, name).await?).ok_or_else(Error::no_queue)
+        Self::of(Topic::current(client, name).await?).ok_or_else(Error::not_adopted)
     }
 
     pub(crate) fn of(topic: Topic) -> Option<Self> {

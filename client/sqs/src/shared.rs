@@ -61,8 +61,18 @@ pub(crate) struct Budget {
 }
 
 /// Dropping it frees the memory.
+#[derive(Default)]
 pub(crate) struct Reserved {
-    _permit: Option<OwnedSemaphorePermit>,
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Reserved {
+    /// Frees what exceeds so many bytes.
+    pub(crate) fn shrink_to(&mut self, bytes: usize) {
+        if let Some(permit) = &mut self.permit {
+            drop(permit.split(permit.num_permits().saturating_sub(bytes.div_ceil(KIB))));
+        }
+    }
 }
 
 impl Budget {
@@ -79,7 +89,7 @@ impl Budget {
         let wanted = u32::try_from(bytes.div_ceil(KIB)).unwrap_or(u32::MAX);
         let permit = Arc::clone(&self.kibibytes).acquire_many_owned(wanted.min(self.capacity));
         Reserved {
-            _permit: permit.await.ok(),
+            permit: permit.await.ok(),
         }
     }
 

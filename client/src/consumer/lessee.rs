@@ -89,6 +89,12 @@ impl Lessee {
         self.loans.with(|it| !it.unread().is_empty())
     }
 
+    /// A lower bound of the cluster time.
+    #[must_use]
+    pub fn now_ms(&self) -> u64 {
+        self.loans.with(|it| it.cluster_time_ms(env::now()))
+    }
+
     /// Returns its loans, and leaves the queue.
     pub async fn close(self, limit: Duration) -> Result<()> {
         self.consumer.close(limit).await

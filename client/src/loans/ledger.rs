@@ -45,7 +45,7 @@ struct Coordinator {
 }
 
 /// S38: while these stay the same, the queue has not gone back in a partition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LoanEpochs {
     /// It rises with a fork or a reset.
     pub(crate) claim: u64,
@@ -353,6 +353,13 @@ impl Ledger {
         unread.collect()
     }
 
+    /// A lower bound.
+    pub(crate) fn cluster_time_ms(&self, now: Instant) -> u64 {
+        self.clock.map_or(0, |(time_ms, at)| {
+            time_ms.saturating_add(u64::try_from((now - at).as_millis()).unwrap_or(0))
+        })
+    }
+
     /// Takes the next records of a loan.
     pub(crate) fn fill(
         &mut self,
@@ -361,9 +368,7 @@ impl Ledger {
         retention_ms: Option<u64>,
         now: Instant,
     ) {
-        let now_ms = self.clock.map_or(0, |(time_ms, at)| {
-            time_ms.saturating_add(u64::try_from((now - at).as_millis()).unwrap_or(0))
-        });
+        let now_ms = self.cluster_time_ms(now);
         let open: usize = self.loans.values().map(|it| it.open.len()).sum();
         let mut free = (self.slots.unwrap_or(SLOTS_DEFAULT) + self.freed_slots())
             .min(self.open_max())

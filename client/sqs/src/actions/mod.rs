@@ -22,6 +22,7 @@ use futures::future::BoxFuture;
 use qute_client::Client;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use crate::caller::Caller;
 use crate::error::{self, Error, Result, quoted};
@@ -151,6 +152,20 @@ impl Action {
 
     pub(crate) async fn run(self, call: &Call<'_>, body: Bytes) -> Result<Bytes> {
         (self.handler)(call, body).await
+    }
+
+    /// Answers a request whose login has failed.
+    pub(crate) async fn fail(
+        self,
+        shared: &Shared,
+        body: Bytes,
+        began: Instant,
+        error: Error,
+    ) -> Result<Bytes> {
+        match (self.name == "ReceiveMessage").then(|| parse::<receive::Request>(body)) {
+            Some(Ok(request)) => request.fail(shared, began, None, error).await,
+            _ => Err(error),
+        }
     }
 }
 

@@ -10,12 +10,12 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Call, nothing, to_json, within};
 use crate::attributes::{VISIBILITY, WAIT};
-use crate::error::{self, Result};
+use crate::error::{self, Error, Result, quoted};
 use crate::handle;
 use crate::member::Received;
 use crate::message::{self, Attributes, TRACE_ATTRIBUTE, WireAttribute};
-use crate::queue::{ACCOUNT, Queue};
-use crate::shared::Reserved;
+use crate::queue::{ACCOUNT, Queue, name_in};
+use crate::shared::{Reserved, Shared};
 
 /// A short poll looks whether the queue is empty after this time, which doubles with each look.
 const FIRST_LOOK_AFTER: Duration = Duration::from_millis(10);
@@ -72,7 +72,11 @@ impl AsRef<[u8]> for Body {
 }
 
 pub(super) async fn receive(call: &Call<'_>, request: Request) -> Result<Bytes> {
-    let queue = call.cached(request.queue_url.as_deref()).await?;
+    let began = Instant::now();
+    let queue = match call.cached(request.queue_url.as_deref()).await {
+        Ok(queue) => queue,
+        Err(error) => return request.fail(call.shared, began, None, error).await,
+    };
     let messages = within(
         "MaxNumberOfMessages",
         request.max_number_of_messages,
@@ -86,43 +90,58 @@ pub(super) async fn receive(call: &Call<'_>, request: Request) -> Result<Bytes> 
         request.visibility_timeout,
         VISIBILITY.range,
     )?;
-    let visibility =
-        Duration::from_secs(visibility.unwrap_or_else(|| VISIBILITY.of(&queue.settings)));
-    let wait = within("WaitTimeSeconds", request.wait_time_seconds, WAIT.range)?;
-    let wait = Duration::from_secs(wait.unwrap_or_else(|| WAIT.of(&queue.settings)));
+    let wait = request.wait(Some(&queue))?;
 
-    let began = Instant::now();
-    match poll(call, &queue, (messages, visibility), wait).await {
+    match poll(call, queue.clone(), (messages, visibility), wait).await {
         Ok(None) => nothing(),
-        Ok(Some(Received { leased, memory })) => {
+        Ok(Some(Received { leased, mut memory })) => {
             let messages = leased.iter().map(|it| to_wire(call, &request, it));
             let messages = messages.collect();
             let json = to_json(&Answer { messages })?;
+            memory.shrink_to(json.len());
             Ok(Bytes::from_owner(Body(json, memory)))
         }
-        // Celery never polls again after a failed receive. So an outage only goes to the log and the metrics.
-        Err(error) if error.kind == error::UNAVAILABLE && !wait.is_zero() => {
-            call.shared.metrics.count_error(error.kind);
-            if call.shared.may_warn("long poll") {
-                tracing::warn!(
-                    queue = queue.name(),
-                    cause = error.message,
-                    "a long poll ends without messages"
-                );
-            }
-            let rest = sleep_until(began + wait);
-            call.shared.stopping.run_until_cancelled(rest).await;
-            nothing()
-        }
-        Err(error) => Err(error),
+        Err(error) => request.fail(call.shared, began, Some(&queue), error).await,
     }
 }
 
-/// `wish` is the number of messages, and their visibility timeout.
+impl Request {
+    fn wait(&self, queue: Option<&Queue>) -> Result<Duration> {
+        let given = within("WaitTimeSeconds", self.wait_time_seconds, WAIT.range)?;
+        let usual = || queue.map_or(0, |it| WAIT.of(&it.settings));
+        Ok(Duration::from_secs(given.unwrap_or_else(usual)))
+    }
+
+    /// Celery never polls again after a failed receive. So an outage during a long poll only goes to the log and the metrics.
+    pub(super) async fn fail(
+        &self,
+        shared: &Shared,
+        began: Instant,
+        queue: Option<&Queue>,
+        error: Error,
+    ) -> Result<Bytes> {
+        let wait = self.wait(queue).unwrap_or_default();
+        if error.kind != error::UNAVAILABLE || wait.is_zero() {
+            return Err(error);
+        }
+        shared.metrics.count_error(error.kind);
+        if shared.may_warn("long poll") {
+            tracing::warn!(
+                queue = name_in(self.queue_url.as_deref()).map_or("", quoted),
+                cause = error.message,
+                "a long poll ends without messages"
+            );
+        }
+        let rest = sleep_until(began + wait);
+        shared.stopping.run_until_cancelled(rest).await;
+        nothing()
+    }
+}
+
 async fn poll(
     call: &Call<'_>,
-    queue: &Queue,
-    wish: (usize, Duration),
+    mut queue: Queue,
+    (messages, visibility_s): (usize, Option<u64>),
     wait: Duration,
 ) -> Result<Option<Received>> {
     let member = call.caller.member(queue.name())?;
@@ -134,13 +153,16 @@ async fn poll(
                 biased;
                 () = call.shared.stopping.cancelled() => Ok(()),
                 () = sleep_until(until) => Ok(()),
-                empty = until_empty(queue), if wait.is_zero() => empty,
+                empty = until_empty(&queue), if wait.is_zero() => empty,
             }
         };
-        match member.receive(queue, wish, give_up).await? {
+        let visibility_s = visibility_s.unwrap_or_else(|| VISIBILITY.of(&queue.settings));
+        let wish = (messages, Duration::from_secs(visibility_s));
+        match member.receive(&queue, wish, give_up).await? {
             Some(received) if received.leased.is_empty() => {}
             received => return Ok(received),
         }
+        queue = Queue::cached(call.client(), queue.name()).await?;
     }
 }
 

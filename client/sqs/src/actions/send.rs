@@ -4,19 +4,23 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use qute_client::{Record, raw};
+use qute_client::{Producer, Record, raw};
 use qute_proto::batch::RECORD_BYTES_MAX;
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 
 use super::batch::Batch;
 use super::{Call, to_json, within};
 use crate::attributes::{DELAY, NO_FIFO, SIZE};
+use crate::caller::DELIVERY_TIMEOUT;
 use crate::error::{self, Error, Result, quoted};
 use crate::message::{self, Attributes, Message, TRACE_ATTRIBUTE, WireAttribute};
 use crate::metrics::Event;
 use crate::queue::Queue;
 
 pub(super) const BATCH_BYTES_MAX: usize = 1 << 20;
+/// While the producer's buffer is full, each entry waits in turn. The margin lets the producer's own error come first, which has the cause.
+const BATCH_TIMEOUT: Duration = DELIVERY_TIMEOUT.saturating_add(Duration::from_secs(2));
 /// It leaves room for the headers of a dead letter.
 const STORED_BYTES_MAX: usize = RECORD_BYTES_MAX - 768;
 
@@ -142,9 +146,21 @@ pub(super) async fn batch(call: &Call<'_>, batch: Batch<Fields>) -> Result<Bytes
     if bytes > BATCH_BYTES_MAX {
         return Err(batch_too_large(Some(bytes)));
     }
-    let (producer, mut tickets) = (call.caller.producer()?, Vec::new());
-    for message in messages {
-        tickets.push(match message.and_then(|it| prepare(&queue, OF_ENTRY, it)) {
+    let prepared = (messages.into_iter()).map(|it| prepare(&queue, OF_ENTRY, it?));
+    let results = write_all(call.caller.producer()?, prepared.collect());
+    let results = (timeout(BATCH_TIMEOUT, results).await).map_err(|_| {
+        error::UNAVAILABLE.because("The brokers have not stored the batch in time.")
+    })?;
+    let sent = results.iter().flatten().count();
+    call.shared.metrics.count_messages(Event::Sent, sent);
+    ids.answer(call, results)
+}
+
+/// The entries that are errors stay so.
+async fn write_all<T>(producer: &Producer, entries: Vec<Result<(Record, T)>>) -> Vec<Result<T>> {
+    let mut tickets = Vec::new();
+    for entry in entries {
+        tickets.push(match entry {
             Ok((record, sent)) => Ok((producer.enqueue(record).await, sent)),
             Err(error) => Err(error),
         });
@@ -159,7 +175,5 @@ pub(super) async fn batch(call: &Call<'_>, batch: Batch<Fields>) -> Result<Bytes
         };
         results.push(written.await);
     }
-    let sent = results.iter().flatten().count();
-    call.shared.metrics.count_messages(Event::Sent, sent);
-    ids.answer(call, results)
+    results
 }

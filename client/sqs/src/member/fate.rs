@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use qute_client::raw::{self, Loan};
 use qute_client::{DeadLetter, ErrorKind, Producer};
-use qute_env::time::unix_ms;
 
 use super::task::Task;
 use crate::attributes::{RETENTION, RedrivePolicy};
@@ -25,11 +24,11 @@ pub(super) enum Fate {
 }
 
 impl Fate {
-    /// The function returns `None` for a job that a call can get.
-    pub(super) fn judge(queue: &Queue) -> impl Fn(&Loan) -> Option<Self> {
+    /// The function returns `None` for a job that a call can get. It takes cluster time, so that a wrong clock here drops nothing.
+    pub(super) fn judge(queue: &Queue, now_ms: u64) -> impl Fn(&Loan) -> Option<Self> {
         let policy = RedrivePolicy::of(&queue.settings);
         let period = RETENTION.set_in(&queue.settings);
-        let kept_from_ms = period.map_or(0, |seconds| unix_ms().saturating_sub(seconds * 1000));
+        let kept_from_ms = period.map_or(0, |seconds| now_ms.saturating_sub(seconds * 1000));
         move |loan| match (&policy, &loan.refusal) {
             _ if loan.broker_time_ms < kept_from_ms => Some(Self::Expired),
             (Some(policy), _) if loan.attempt > policy.max_receive_count => {

@@ -24,6 +24,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use qute_client::raw::Leased;
 use qute_client::{Client, Producer};
+use qute_proto::ids::TopicId;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -36,8 +37,9 @@ use crate::shared::{Reserved, Shared};
 const COORDINATOR_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Messages for one call.
+#[derive(Default)]
 pub(crate) struct Received {
-    /// It is empty if others have got the jobs meanwhile.
+    /// It is empty if others have got the jobs meanwhile, or if the call has to look up its queue again.
     pub(crate) leased: Vec<Leased>,
     pub(crate) memory: Reserved,
 }
@@ -47,7 +49,7 @@ struct Wish {
     queue: Queue,
     messages: usize,
     visibility: Duration,
-    reply: oneshot::Sender<Received>,
+    reply: oneshot::Sender<Result<Received>>,
 }
 
 struct Wishes {
@@ -65,6 +67,17 @@ impl Wishes {
         self.messages -= wish.messages;
         self.used_at = Instant::now();
         Some(wish)
+    }
+
+    /// Answers the calls for any other queue of that name, whose settings do not apply.
+    fn keep_those_for(&mut self, queue: Option<TopicId>) {
+        let waiting = self.waiting.iter();
+        let others = waiting.filter(|(_, it)| Some(it.queue.topic.id()) != queue);
+        for id in Vec::from_iter(others.map(|(id, _)| *id)) {
+            if let Some(wish) = self.remove(id) {
+                let _ = wish.reply.send(Ok(Received::default()));
+            }
+        }
     }
 
     fn pop_oldest(&mut self) -> Option<Wish> {
@@ -165,7 +178,7 @@ impl Member {
         });
         let ended = tokio::select! {
             biased;
-            answer = &mut answer => return answer.map(Some).map_err(|_| self.failure()),
+            answer = &mut answer => return answer.map_err(|_| self.failure())?.map(Some),
             () = self.leaving.cancelled() => Err(self.failure()),
             ended = give_up => ended,
         };
@@ -173,7 +186,7 @@ impl Member {
             return ended.map(|()| None);
         }
         match timeout(COORDINATOR_PATIENCE, answer).await {
-            Ok(answer) => answer.map(Some).map_err(|_| self.failure()),
+            Ok(answer) => answer.map_err(|_| self.failure())?.map(Some),
             Err(_) => Err(silent()),
         }
     }

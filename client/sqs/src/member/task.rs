@@ -7,16 +7,16 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use qute_client::raw::{LeaseChange, Lessee, Loan};
+use qute_client::raw::{LeaseChange, Lessee, Loan, Topic};
 use qute_client::{Client, ConsumedRecord, Producer};
-use tokio::time::{Instant, interval, timeout, timeout_at};
+use tokio::time::{Instant, interval, sleep, timeout, timeout_at};
 
 use super::fate::Fate;
 use super::{Member, Received, Standing, Wish, left};
 use crate::error::{self, Result};
 use crate::metrics::Event;
 use crate::queue::Queue;
-use crate::shared::Shared;
+use crate::shared::{Reserved, Shared};
 
 /// It leaves after so long without a call, so that a queue without consumers has no worker.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -31,6 +31,10 @@ const FATES_BYTES_MAX: usize = 2 << 20;
 const CROWDED_PAUSE: Duration = Duration::from_secs(1);
 /// What a job takes besides its value and headers, including its part of an answer.
 const JOB_BYTES: usize = 1024;
+/// The limit of connections bounds such answers, so that they never wait for clients that have stopped reading large ones.
+const SMALL_ANSWER_BYTES: usize = 32 << 10;
+/// Then the jobs go back, so that other gateways can get them.
+const MEMORY_PATIENCE: Duration = Duration::from_secs(5);
 
 pub(super) struct Task {
     pub(super) shared: Arc<Shared>,
@@ -143,7 +147,7 @@ impl Task {
                 Some(bytes) = busy.calls.futures.next() => busy.calls.bytes -= bytes,
                 Some(bytes) = busy.fates.futures.next() => busy.fates.bytes -= bytes,
                 first = lessee.next() => match self.gather(lessee, first).await {
-                    Ok(loans) => self.distribute(loans, busy),
+                    Ok(loans) => self.distribute(loans, lessee.now_ms(), busy),
                     Err(error) => return error,
                 },
                 () = self.member.changed.notified() => {}
@@ -176,14 +180,17 @@ impl Task {
     }
 
     /// Gives the loans to the oldest calls. The rest goes back untouched.
-    fn distribute(&self, loans: Vec<Loan>, busy: &mut Busy) {
+    fn distribute(&self, loans: Vec<Loan>, now_ms: u64, busy: &mut Busy) {
         let mut wishes = self.member.wishes.lock();
+        if let Some(topic) = Topic::try_cached(&self.client, &self.name) {
+            wishes.keep_those_for(Queue::of(topic).map(|it| it.topic.id()));
+        }
         let Some(newest) = wishes.waiting.values().next_back() else {
             return;
         };
         let queue = newest.queue.clone();
         let mut messages = VecDeque::new();
-        let fates = Fate::judge(&queue);
+        let fates = Fate::judge(&queue, now_ms);
         for loan in loans {
             match fates(&loan) {
                 None => messages.push_back(loan),
@@ -209,13 +216,15 @@ async fn answer(shared: Arc<Shared>, mut wish: Wish, loans: Vec<Loan>, bytes: us
     let memory = tokio::select! {
         biased;
         () = wish.reply.closed() => return,
+        () = async {}, if bytes <= SMALL_ANSWER_BYTES => Reserved::default(),
         // The records, and their text in JSON.
         memory = shared.answers.reserve(3 * bytes) => memory,
+        () = sleep(MEMORY_PATIENCE) => return drop(wish.reply.send(Err(error::Error::no_memory()))),
     };
     let leased = Loan::lease_all(loans, wish.visibility).await;
     let ended = LeaseChange::EndIn(Duration::ZERO);
     let returns = Vec::from_iter(leased.iter().map(|it| (it.lease, ended)));
-    if wish.reply.send(Received { leased, memory }).is_ok() {
+    if wish.reply.send(Ok(Received { leased, memory })).is_ok() {
         shared
             .metrics
             .count_messages(Event::Received, returns.len());
