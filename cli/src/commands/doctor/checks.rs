@@ -9,8 +9,8 @@ use super::gather::Findings;
 use super::reach::{bootstrap, one_broker};
 use super::report::{Check, fail, label, named, ok, warn};
 use super::{
-    archives, cluster, disks, holds, load, partitions, queues, restores, services, tables, tasks,
-    transactions,
+    archives, cluster, disks, groups, holds, load, partitions, queues, restores, services, tables,
+    tasks, transactions,
 };
 use crate::target::Target;
 use crate::text::counted;
@@ -56,6 +56,7 @@ pub(super) fn all(findings: &Findings, target: &Target) -> Vec<Check> {
     checks.extend(services::all(&connected, &findings.work.tasks));
     if let Some(Ok(topics)) = &findings.topics {
         let work = &findings.work;
+        checks.extend(groups::all(work));
         checks.extend(queues::all(work, topics));
         checks.extend(tasks::all(&work.tasks, work.has_agents));
         checks.extend(archives::all(work, &connected, view));

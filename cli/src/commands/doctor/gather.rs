@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use futures::future::join_all;
-use qute_client::group::{GroupLag, GroupListing};
+use qute_client::group::{GroupAdmin, GroupLag, GroupListing};
 use qute_client::raw::tasks::AGENT_GROUP;
 use qute_client::raw::{BrokerLoad, broker_load};
 use qute_client::{
@@ -17,6 +17,7 @@ use qute_proto::v1::ConnectedService;
 use tokio::time::timeout;
 
 use super::disks::{self, PartitionSize};
+use super::groups::Backlog;
 use super::transactions::NOTABLE_AGE;
 use crate::args::REDRIVE_GROUP;
 use crate::commands::queue::dead_letters;
@@ -64,6 +65,8 @@ pub(super) struct Findings {
 #[derive(Default)]
 pub(super) struct WorkFindings {
     pub queues: Vec<(String, Result<GroupLag, Error>)>,
+    /// Of the other groups, or why some are not measured.
+    pub backlogs: Vec<Result<Backlog, String>>,
     pub holds: Vec<Hold>,
     /// Topics, each with the number of its dead letters that wait, or why some are not counted.
     pub dead_letters: Vec<Result<(String, u64), String>>,
@@ -150,11 +153,12 @@ async fn gather_work(
     );
     let has_redriven = groups.iter().any(|it| it.group == REDRIVE_GROUP);
     let admin = client.groups().leader_timeout(limit);
-    let (tasks, new_tables, transactions, lags, holds, letters) = tokio::join!(
+    let (tasks, new_tables, transactions, lags, backlogs, holds, letters) = tokio::join!(
         tasks::survey(client, topics, limit),
         timeout(limit, new_tables(client, topics)),
         transactions(client, topics, limit),
         admin.lags(&names),
+        backlogs(&admin, &groups),
         timeout(limit, retention::holds(client, topics)),
         timeout(limit, dead_letters::waiting(client, topics, has_redriven))
     );
@@ -181,11 +185,31 @@ async fn gather_work(
         new_tables: new_tables.unwrap_or_default(),
         error,
         queues: names.into_iter().map(str::to_owned).zip(lags).collect(),
+        backlogs,
         copying: copying(&transactions),
         transactions,
         holds: holds.unwrap_or_default().into_iter().flatten().collect(),
         dead_letters,
     }
+}
+
+/// Qute's own groups have other checks, and so have partitions whose leaders do not answer.
+async fn backlogs(admin: &GroupAdmin, groups: &[GroupListing]) -> Vec<Result<Backlog, String>> {
+    let others = (groups.iter()).filter(|it| it.queue.is_none() && !it.group.starts_with("qute-"));
+    let names = Vec::from_iter(others.map(|it| it.group.as_str()));
+    let lags = match admin.lags(&names).await {
+        Ok(lags) => lags,
+        Err(error) => vec![Err(error); names.len()],
+    };
+    let backlogs = names
+        .into_iter()
+        .zip(lags)
+        .filter_map(|(name, lag)| match lag {
+            Ok(lag) => Backlog::of(name, &lag).map(Ok),
+            Err(error) if error.code() == "unknown_group" => None,
+            Err(error) => Some(Err(error.to_string())),
+        });
+    backlogs.collect()
 }
 
 /// Asks only if the answer can explain a late task, or that agents have none.

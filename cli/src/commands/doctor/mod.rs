@@ -9,6 +9,7 @@
 //! | `disks` | of these, disks that are short of space, and their largest topics |
 //! | `load` | of these, volumes at their limit, and the memory of producers |
 //! | `partitions` | of these, partitions that lack a leader or replicas |
+//! | `groups` | of these, consumer groups that are far behind |
 //! | `queues` | of these, queues, their retention and dead letters |
 //! | `tasks` | of these, archives, mirrors and compactions that are late or fail |
 //! | `archives` | of these, archives and agents that have never started |
@@ -27,6 +28,7 @@ mod checks;
 mod cluster;
 mod disks;
 mod gather;
+mod groups;
 mod holds;
 mod load;
 mod partitions;

@@ -317,3 +317,28 @@ fn denied_agent_is_one_finding_that_fails_only_if_nobody_runs_its_archive() {
     findings.work.tasks.tasks.push(task(Kind::Archive, "a"));
     assert_one_warning(&findings, &["it cannot work"]);
 }
+
+#[test]
+fn group_that_is_far_behind_is_a_warning_and_without_members_a_note() {
+    let with = |has_members, minutes| {
+        let mut findings = healthy();
+        let backlog = crate::commands::doctor::groups::Backlog {
+            group: "books".to_owned(),
+            has_members,
+            records: 10,
+            topic: "orders".to_owned(),
+            age: Duration::from_mins(minutes),
+        };
+        findings.work.backlogs.push(Ok(backlog));
+        findings
+    };
+    let of_groups = |findings| {
+        let checks = all(&findings, &target()).into_iter();
+        let checks = checks.filter(|it| it.check == "group");
+        Vec::from_iter(checks.map(|it| (it.status, it.note)))
+    };
+    let parts = ["books", "behind in orders", "10 records"];
+    assert_one_warning(&with(true, 6), &parts);
+    assert_eq!(of_groups(with(false, 6)), [(Status::Ok, true)]);
+    assert_eq!(of_groups(with(true, 4)), []);
+}
