@@ -8,12 +8,13 @@
 //!
 //! ```sh
 //! for topic in orders mails failed; do qute topic create $topic; done
-//! qute topic create jobs --set retention_groups=mailer
+//! qute topic create jobs --config retention_groups=mailer
 //! DATABASE_URL=postgres://localhost/shop cargo run --example service
 //! curl -H 'content-type: application/json' -d '{"customer": "ann", "cents": 250}' localhost:8080/orders
 //! curl localhost:8080/totals/ann
 //! ```
 
+use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -22,13 +23,15 @@ use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use qute_client::{
-    Client, Message, Periodic, Producer, ProducerConfig, Schedule, Topic, shutdown_signal,
+    Client, ClientConfig, Message, Periodic, Producer, ProducerConfig, Schedule, Topic,
+    shutdown_signal,
 };
 use qute_postgres::RunInTransaction as _;
 use qute_postgres::outbox::{self, Outbox};
 use serde::{Deserialize, Serialize};
 use sqlx::postgres::{PgPool, PgPoolOptions, PgTransaction};
-use tracing::{error, info, instrument};
+use tokio::time::timeout;
+use tracing::{error, info, instrument, warn};
 
 const ORDERS: Topic<Order> = Topic::json("orders");
 const JOBS: Topic<Job> = Topic::json("jobs");
@@ -135,6 +138,21 @@ async fn run_totals(client: &Client, shop: Shop) -> Result<()> {
     Ok(())
 }
 
+/// Consumers outlast any outage once they run, but they need a broker to start.
+async fn run_consumers(client: &Client, shop: Shop) -> Result<()> {
+    let mut stop = pin!(shutdown_signal());
+    while let Err(error) = client.list_topics().await
+        && error.is_retriable()
+    {
+        warn!(%error, "the consumers wait for Qute");
+        if timeout(Duration::from_secs(1), &mut stop).await.is_ok() {
+            return Ok(());
+        }
+    }
+    tokio::try_join!(run_totals(client, shop), run_mailer(client, stop))?;
+    Ok(())
+}
+
 async fn serve(shop: Shop) -> Result<()> {
     let routes = Router::new()
         .route("/orders", post(place))
@@ -155,21 +173,23 @@ async fn main() -> Result<()> {
     let pool = PgPoolOptions::new()
         .max_connections(16)
         .connect(&url)
-        .await?;
+        .await
+        .context("cannot connect to DATABASE_URL")?;
     sqlx::raw_sql(TABLES).execute(&pool).await?;
     qute_postgres::create_tables(&pool).await?;
-    let client = Client::from_env().await?;
+    let client = Client::lazy(ClientConfig::from_env()?)?;
     let outbox = Outbox::open(&client, &pool).await?;
     let shop = Shop { pool, outbox };
 
     // On SIGTERM or ctrl-c, each part finishes what it has begun. Rows that stay in the outbox go to the next relay.
-    tokio::try_join!(
+    let ended = tokio::try_join!(
         serve(shop.clone()),
         async { Ok(outbox::relay(&client, shop.pool.clone(), shutdown_signal()).await?) },
-        run_totals(&client, shop.clone()),
-        run_mailer(&client, shutdown_signal()),
-    )?;
-    client.close(Duration::from_secs(10)).await?;
+        run_consumers(&client, shop.clone()),
+    );
+    let closed = client.close(Duration::from_secs(10)).await;
+    ended?;
+    closed?;
     info!("stopped");
     Ok(())
 }

@@ -44,7 +44,7 @@ pub enum TopicCommand {
         #[arg(long, value_name = "N", value_parser = odd)]
         replicas: Option<u32>,
         /// A setting, such as segment_bytes=64MiB; may be repeated
-        #[arg(long, value_name = "K=V", value_parser = key_value::parse)]
+        #[arg(long, value_name = "K=V", value_parser = key_value::parse, alias = "set")]
         config: Vec<(String, String)>,
     },
     /// List the topics

@@ -44,7 +44,7 @@ async fn request(address: &str, target: &str, body: &str) -> Result<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn service_counts_each_order_once_through_stops_and_a_kill() -> Result<()> {
-    let (db, cluster, port) = (Db::new().await?, Cluster::start(1).await?, Port::take()?);
+    let (db, mut cluster, port) = (Db::new().await?, Cluster::start(1).await?, Port::take()?);
     for topic in ["orders", "jobs", "mails", "failed"] {
         cluster.create_topic(topic, 2).await?;
     }
@@ -53,6 +53,8 @@ async fn service_counts_each_order_once_through_stops_and_a_kill() -> Result<()>
         .env("QUTE_BOOTSTRAP", cluster.bootstrap())
         .env("DATABASE_URL", &db.url)
         .env("LISTEN", &address);
+    // The first round begins without Qute.
+    cluster.kill(0).await?;
     let mut service = Process::start(command)?;
     for round in 0..3 {
         until("the service listens", async || {
@@ -68,7 +70,15 @@ async fn service_counts_each_order_once_through_stops_and_a_kill() -> Result<()>
             }
         }
         match round {
-            0 => service.terminate().await?,
+            0 => {
+                cluster.restart(0).await?;
+                until("the first orders are counted", async || {
+                    let response = request(&address, "GET /totals/ann", "").await?;
+                    Ok(response.ends_with("\r\n55"))
+                })
+                .await?;
+                service.terminate().await?;
+            }
             1 => service.kill(),
             _ => break,
         }
