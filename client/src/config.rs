@@ -124,6 +124,11 @@ fn with_port(item: &str) -> Result<String> {
             "bootstrap address {item:?} {why}: expected host:port"
         ))
     };
+    if item.contains("://") {
+        return Err(bad(&format!(
+            "has another scheme than {SCHEME} or {SECURE_SCHEME}"
+        )));
+    }
     let (host, port) = if let Some(rest) = item.strip_prefix('[') {
         let (host, after) = rest.split_once(']').ok_or_else(|| bad("lacks a ]"))?;
         if host.parse::<Ipv6Addr>().is_err() {
@@ -349,6 +354,8 @@ mod tests {
 
     #[test]
     fn bootstrap_nonsense_is_refused() {
+        let error = "http://a:1".parse::<Bootstrap>().unwrap_err();
+        assert!(error.to_string().contains("scheme than qute://"), "{error}");
         for text in [
             "",
             ",",

@@ -88,7 +88,8 @@ class BaseHandle:
         try:
             yield monotonic() + limit
         except Expired:
-            raise Timeout(f"the job {self.id} has not ended within {limit:g} s") from None
+            advice = "status() has its state and attempts, and the workers log why an attempt has failed"
+            raise Timeout(f"the job {self.id} has not ended within {limit:g} s; {advice}") from None
 
     def _result_of(self, job_id: str, outcome: Outcome) -> Any:
         if outcome.state != "done":

@@ -6,7 +6,8 @@ import copy
 import inspect
 import json
 import math
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from datetime import datetime
 from functools import update_wrapper
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, overload
@@ -15,6 +16,7 @@ from . import _arguments as check
 from . import _atomic
 from ._arguments import Duration, optional
 from ._chain import Chain, Step, job_value
+from ._errors import NotFound
 from ._tasks import TaskPolicy
 
 if TYPE_CHECKING:
@@ -167,13 +169,15 @@ class Task(Generic[P, R]):
         client = self._app.client
         if text := _atomic.add(client, self.name, submission):
             return client.job(self._app.name, text)
-        return client.submit(**submission)
+        with _advice_on_topics():
+            return client.submit(**submission)
 
     async def _asubmit(self, submission: dict[str, Any]) -> aio.JobHandle[Any]:
         client = self._app._async_client
         if text := _atomic.add(client, self.name, submission):
             return client.job(self._app.name, text)
-        return await client.submit(**submission)
+        with _advice_on_topics():
+            return await client.submit(**submission)
 
     def _value(self, args: tuple[Any, ...], kwargs: dict[str, Any], links: list[Any] | None = None) -> bytes:
         self._check_call(args, kwargs)
@@ -218,3 +222,13 @@ class Task(Generic[P, R]):
 
 def _is_equal(value: object, default: object) -> bool:
     return type(value) is type(default) and value == default
+
+
+@contextmanager
+def _advice_on_topics() -> Iterator[None]:
+    try:
+        yield
+    except NotFound as error:
+        if error.code == "unknown_topic":
+            error.args = (f"{error}; start a worker, or call the app's create_topics()",)
+        raise

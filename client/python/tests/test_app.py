@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from cluster import DEADLINE_S, ROOT, until
-from qute_client import App, Client, JobFailed, current_job
+from qute_client import App, Client, JobFailed, NotFound, current_job
 
 MANUAL = (ROOT / "docs/PYTHON-JOBS.md").read_text().split("\n## Tasks\n")[1].split("\n## ")[0]
 TYPES = """
@@ -90,6 +90,13 @@ def test_arguments_and_results_arrive_whatever_their_names(app):
     assert asyncio.run(awaited[1].result(DEADLINE_S)) == awaited[1].id
     assert len(loops) == 1
     assert echo(0, timeout=1, priority=2, unique=3, delay=4)[0] == 0
+
+
+def test_enqueue_before_any_worker_says_how_to_get_the_topics(app):
+    task = app.task(name="nothing")(lambda: None)
+    for enqueue in task.enqueue, lambda: asyncio.run(task.aenqueue()):
+        with pytest.raises(NotFound, match=r"does not exist.*create_topics\(\)"):
+            enqueue()
 
 
 def test_task_has_its_own_policy_and_a_bad_job_stops_no_other(app, client):

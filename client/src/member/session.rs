@@ -64,6 +64,7 @@ enum SessionState {
 
 /// The program's part of a session.
 pub(crate) struct SessionHandle {
+    group: String,
     leave: CancellationToken,
     state: watch::Receiver<SessionState>,
 }
@@ -107,12 +108,14 @@ impl SessionHandle {
     /// As [`Self::left`], with a limit.
     pub(crate) async fn left_within(&self, limit: Duration) -> Result<()> {
         let left = timeout_at(env::deadline(limit), self.left()).await;
-        left.unwrap_or_else(|_| Err(commit_unconfirmed()))
+        left.unwrap_or_else(|_| Err(commit_unconfirmed(&self.group)))
     }
 }
 
-fn commit_unconfirmed() -> Error {
-    let cause = "the coordinator has not confirmed the last commit, so records may be redelivered";
+fn commit_unconfirmed(group: &str) -> Error {
+    let cause = format!(
+        "the coordinator has not confirmed the last commit of group {group}, so records may be redelivered"
+    );
     Error::new(Code::Timeout, cause)
 }
 
@@ -167,6 +170,7 @@ impl Session {
     ) -> SessionHandle {
         let (state, receiver) = watch::channel(SessionState::Joining);
         let group = config.settings.group.clone();
+        let name = group.clone();
         let session = Self {
             stream: SessionStream::new(shared, &group),
             shared: Arc::clone(shared),
@@ -190,6 +194,7 @@ impl Session {
         let leave = CancellationToken::new();
         shared.runtime.spawn(session.run(leave.clone()));
         SessionHandle {
+            group: name,
             leave,
             state: receiver,
         }
@@ -275,7 +280,8 @@ impl Session {
         let (places, ids): (Vec<_>, Vec<_>) = commits.iter().map(|it| (it.claim.id, it.id)).unzip();
         let offsets =
             fetch_offsets(&self.shared.routing, &self.group, &places, VERIFY_TIMEOUT).await;
-        let offsets = offsets.map_err(|error| commit_unconfirmed().with_cause(&error))?;
+        let offsets =
+            offsets.map_err(|error| commit_unconfirmed(&self.group).with_cause(&error))?;
         let is_stored = |commit: &Commit| {
             let stored = offsets.get(&commit.claim.id);
             stored.is_some_and(|it| commit.is_covered_by(it.offset, &it.metadata))

@@ -465,10 +465,11 @@ impl Inner {
             )
             .with_endpoints(vec![EndpointFailure {
                 endpoint: address.to_string(),
-                cause: format!(
-                    "not asked again yet; last: {}",
-                    broker.last_failure.as_deref().unwrap_or("no answer")
-                ),
+                cause: broker
+                    .last_failure
+                    .as_deref()
+                    .unwrap_or("no answer")
+                    .to_owned(),
             }])),
         }
     }

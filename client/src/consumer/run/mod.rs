@@ -410,7 +410,13 @@ impl Run {
     async fn open_dead_letters(&mut self) -> Result<()> {
         if let Some(topic) = &self.policy.dead_letters {
             let shared = &self.consumer.shared;
-            let found = find_topic(shared, topic).await?;
+            let found = find_topic(shared, topic).await.map_err(|error| {
+                let cause = "the topic does not exist: create it, since the run stores its dead letters there";
+                match error.exact() {
+                    Code::UnknownTopic => Error::new(Code::UnknownTopic, cause).with_topic(topic),
+                    _ => error,
+                }
+            })?;
             if let Some(call) = dead_letter_topics::registration(shared, &found) {
                 call.await;
             }

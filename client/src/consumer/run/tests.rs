@@ -404,7 +404,9 @@ async fn missing_topic_for_dead_letters_fails_at_the_start() {
     let handler = move |_| async { Ok::<_, HandlerError>(()) };
     let policy = RunPolicy::default().dead_letters("missing");
     let run = bounded(&client).await.run(policy, handler, pending()).await;
-    assert_eq!(run.unwrap_err().kind(), ErrorKind::NotFound);
+    let error = run.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::NotFound);
+    assert!(error.to_string().contains("its dead letters"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
