@@ -34,7 +34,7 @@ spec:
           restartPolicy: Never
           containers:
             - name: restore
-              image: registry.example/qute:0.1.2
+              image: registry.example/qute:0.1.3
               imagePullPolicy: IfNotPresent
               resources:
                 requests:
@@ -51,7 +51,9 @@ spec:
                 - |
                   trap 'exit 1' TERM
                   until qute cluster info > /dev/null; do sleep 2; done
-                  exec qute cluster restore "$@"
+                  # As process 1, it would ignore SIGTERM.
+                  qute cluster restore "$@" &
+                  wait $!
                 - sh
               args:
                 - "--archive=s3://backups/prod"
@@ -108,7 +110,7 @@ spec:
           restartPolicy: Never
           containers:
             - name: restore
-              image: registry.example/qute:0.1.2
+              image: registry.example/qute:0.1.3
               imagePullPolicy: IfNotPresent
               resources:
                 requests:
@@ -125,7 +127,9 @@ spec:
                 - |
                   trap 'exit 1' TERM
                   until qute cluster info > /dev/null; do sleep 2; done
-                  exec qute cluster restore "$@"
+                  # As process 1, it would ignore SIGTERM.
+                  qute cluster restore "$@" &
+                  wait $!
                 - sh
               args:
                 - "--archive=s3://backups/prod"

@@ -33,7 +33,9 @@ spec:
                 - |
                   trap 'exit 1' TERM
                   until qute cluster info > /dev/null; do sleep 2; done
-                  exec qute cluster restore "$@"
+                  # As process 1, it would ignore SIGTERM.
+                  qute cluster restore "$@" &
+                  wait $!
                 - sh
               args:
                 - {{ print "--archive=" $archive.to | quote }}

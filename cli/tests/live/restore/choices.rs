@@ -67,7 +67,11 @@ async fn short_lived_cluster_is_not_taken_for_the_lost_one() {
         // The choice is made once.
         site.produce("orders", 3..4).await;
         site.archive("orders invoices").await;
+        let later = site.backup().await["cluster_id"].clone();
         site.lose().await;
+        let stale = format!("{RESTORE} --backup {real} --dry-run");
+        let advice = format!("choose --backup {}", later.as_str().unwrap());
+        site.ok(&stale).await.says(&advice);
         site.ok(RESTORE).await;
         site.assert_reads("orders -o start", 0..4).await;
         site.assert_reads("invoices -o start", 0..3).await;
@@ -90,4 +94,12 @@ async fn single_run_without_access_does_not_hide_the_users() {
         &site.ok(&format!("{RESTORE} {choice}")).await,
         "user\tshop\tcreate",
     );
+}
+
+#[tokio::test]
+async fn archive_that_the_new_cluster_has_begun_is_not_taken_for_the_lost_ones() {
+    let site = Site::with_topics(&[]).await;
+    site.archive("--regex .").await;
+    let refused = site.call(RESTORE, "").await;
+    refused.expect(1).says("only the backups of this cluster");
 }

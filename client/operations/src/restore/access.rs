@@ -106,6 +106,10 @@ impl Restoring<'_> {
             .map(|ms| UNIX_EPOCH + Duration::from_millis(ms));
         let present = self.present.users.iter().find(|it| it.name == name);
         let is_same = present.map(|it| it.token_hash == Some(hash));
+        if is_same == Some(false) {
+            let note = "it has another token than in the backup; for that one, remove the user and restore again";
+            return Ok((RestoreAction::Keep, vec![note.to_owned()]));
+        }
         self.create(is_same, self.client.import_user(name, hash, expires))
             .await
     }

@@ -94,7 +94,37 @@ pub(super) async fn backup(
     };
     let mut backup = read(archive, chosen, accepts_loss, observer).await?;
     backup.is_newest = time_ms == u64::MAX;
+    warn_of_later(client, archive, all, chosen, observer).await;
     Ok(backup)
+}
+
+/// The choice may be left over from an earlier restore, whose cluster has gone on.
+async fn warn_of_later(
+    client: &Client,
+    archive: &Archive,
+    mut all: Vec<StoredBackup>,
+    chosen: StoredBackup,
+    observer: &dyn Observer,
+) {
+    let present = qute_client::raw::cluster_id(client);
+    let is_later = |it: &StoredBackup| {
+        it.time_ms > chosen.time_ms
+            && it.cluster_id != chosen.cluster_id
+            && Some(it.cluster_id) != present
+    };
+    // A choice has to work in a damaged archive too.
+    if all.iter().any(is_later)
+        && let Ok(topics) = Archived::all(archive).await
+    {
+        let _ = pass_unused(archive, &mut all, &topics, present).await;
+    }
+    if let Some(later) = all.into_iter().rfind(is_later) {
+        observer.warn(format_args!(
+            "this backup lacks what cluster {0} has done until {1}; if that is the lost cluster, choose --backup {0}",
+            later.cluster_id,
+            shown_time(later.time_ms)
+        ));
+    }
 }
 
 /// `all` has the first and the last backup of each cluster.
@@ -117,7 +147,15 @@ async fn unnamed(
     if let Some(last) =
         only.filter(|last| described.iter().all(|it| it.cluster_id == last.cluster_id))
     {
-        return read(archive, last, accepts_loss, observer).await;
+        let backup = read(archive, last, accepts_loss, observer).await?;
+        if topics.is_empty() && backup.topics.is_empty() {
+            let message = format!("{archive} has no topic, and only the backups of this cluster");
+            return Err(Error::failed(message).hint(format!(
+                "nothing was changed; check the archive's place, or choose --backup {} all the same",
+                last.cluster_id
+            )));
+        }
+        return Ok(backup);
     }
     pass_unused(archive, &mut all, &topics, present).await?;
     let lost = described
