@@ -3,6 +3,7 @@
 from pathlib import Path
 
 from matplotlib.figure import Figure
+from PIL import Image
 
 from panels import PANELS
 from samples import Samples
@@ -35,3 +36,5 @@ def plot(samples: Samples, file: Path) -> None:
         if samples.panels[name]:
             axes.legend(fontsize=7, frameon=False, loc="upper left", bbox_to_anchor=(1, 1))
     figure.savefig(file, dpi=90)
+    # The manual has a copy, and a palette makes it a third of the size.
+    Image.open(file).convert("RGB").quantize(128, Image.Quantize.FASTOCTREE).save(file, optimize=True)
