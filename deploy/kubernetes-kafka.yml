@@ -73,7 +73,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: qute-kafka }
       containers:
         - name: gateway
-          image: registry.example/qute:0.1.2
+          image: registry.example/qute:0.1.3
           imagePullPolicy: IfNotPresent
           resources:
             requests:

@@ -75,7 +75,7 @@ spec:
       initContainers:
         # Holds the broker back while the ConfigMap qute-maintenance names its pod. No probe interrupts a command in here.
         - name: maintenance
-          image: registry.example/qute:0.1.2
+          image: registry.example/qute:0.1.3
           imagePullPolicy: IfNotPresent
           resources:
             requests:
@@ -102,7 +102,7 @@ spec:
             - { name: maintenance, mountPath: /etc/qute-maintenance, readOnly: true }
       containers:
         - name: broker
-          image: registry.example/qute:0.1.2
+          image: registry.example/qute:0.1.3
           imagePullPolicy: IfNotPresent
           resources:
             requests:
@@ -256,7 +256,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: qute-agent }
       containers:
         - name: agent
-          image: registry.example/qute:0.1.2
+          image: registry.example/qute:0.1.3
           imagePullPolicy: IfNotPresent
           resources:
             limits:
