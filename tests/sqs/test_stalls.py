@@ -29,11 +29,11 @@ def test_unread_answers_stop_no_small_one_and_a_large_one_names_the_cause(cluste
     unread, small, large = queue(VisibilityTimeout=0), queue(), queue(VisibilityTimeout=0)
     for url, body in [*[(unread, LARGE)] * 10, (small, "small"), (large, LARGE)]:
         sqs.send_message(QueueUrl=url, MessageBody=body)
-    poll = json.dumps({"QueueUrl": unread, "MaxNumberOfMessages": 10, "WaitTimeSeconds": 20})
+    poll = json.dumps({"QueueUrl": unread, "WaitTimeSeconds": 20})
     request = f"POST / HTTP/1.1\r\nX-Amz-Target: AmazonSQS.ReceiveMessage\r\nContent-Length: {len(poll)}\r\n\r\n{poll}"
 
     def is_full():
-        for _ in range(4):
+        for _ in range(16):
             # One answer could fit into the socket's buffers.
             sockets.enter_context(socket.create_connection((gateway.host, gateway.port))).sendall(request.encode() * 20)
         return b"--memory" in gateway.raw("ReceiveMessage", {"QueueUrl": large}).body

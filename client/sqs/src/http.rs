@@ -18,7 +18,7 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use qute_gateway::{Accepted, Callers, Connections};
+use qute_gateway::{Accepted, Callers, Connections, LoginError};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
@@ -170,10 +170,11 @@ impl Service {
                 let began = Instant::now();
                 match callers.log_in(&token).await {
                     Ok(caller) => (caller, read),
-                    Err(error) => {
+                    Err(error @ LoginError::Unchecked(_)) => {
                         return Box::pin(action.fail(&self.shared, read.0, began, error.into()))
                             .await;
                     }
+                    Err(error) => return Err(error.into()),
                 }
             }
         };

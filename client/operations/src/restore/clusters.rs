@@ -148,12 +148,18 @@ async fn unnamed(
         only.filter(|last| described.iter().all(|it| it.cluster_id == last.cluster_id))
     {
         let backup = read(archive, last, accepts_loss, observer).await?;
-        if topics.is_empty() && backup.topics.is_empty() {
+        let archived = topics.iter().map(|it| &it.name);
+        if (archived.chain(backup.topics.keys())).all(|it| it.starts_with(MIRROR_STATE_PREFIX)) {
             let message = format!("{archive} has no topic, and only the backups of this cluster");
             return Err(Error::failed(message).hint(format!(
                 "nothing was changed; check the archive's place, or choose --backup {} all the same",
                 last.cluster_id
             )));
+        }
+        if !has_records(&backup) && topics.iter().flat_map(Archived::ends).all(|end| end == 0) {
+            observer.warn(format_args!(
+                "{archive} has no records, and only the backups of this cluster: check its place"
+            ));
         }
         return Ok(backup);
     }

@@ -154,7 +154,7 @@ impl Action {
         (self.handler)(call, body).await
     }
 
-    /// Answers a request whose login has failed.
+    /// Answers a request whose token the brokers could not check.
     pub(crate) async fn fail(
         self,
         shared: &Shared,
