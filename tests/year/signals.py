@@ -25,7 +25,10 @@ BROKER_AWAY = (
     *("QuteBrokerDead", "QuteTargetDown", "QutePartitionsUnderReplicated"),
     *(f"doctor {it}" for it in ("bootstrap", "broker", "readiness", "partitions", "placement", "replicas")),
     # These say that a leader has not answered.
-    *(f"doctor {it}" for it in ("dead-letters all", "group all", "retention all", "task all", "task lag/all", "transaction all")),
+    *(
+        f"doctor {it}"
+        for it in ("dead-letters all", "group all", "retention all", "task all", "task lag/all", "transaction all")
+    ),
 )
 INCIDENTS = {
     # The groups that retention waits for do not exist until their programs have run.

@@ -16,7 +16,7 @@ from . import _arguments as check
 from . import _atomic
 from ._arguments import Duration, optional
 from ._chain import Chain, Step, job_value
-from ._errors import NotFound
+from ._errors import QuteError
 from ._tasks import TaskPolicy
 
 if TYPE_CHECKING:
@@ -228,7 +228,7 @@ def _is_equal(value: object, default: object) -> bool:
 def _advice_on_topics() -> Iterator[None]:
     try:
         yield
-    except NotFound as error:
+    except QuteError as error:
         if error.code == "unknown_topic":
             error.args = (f"{error}; start a worker, or call the app's create_topics()",)
         raise

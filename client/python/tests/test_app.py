@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from cluster import DEADLINE_S, ROOT, until
-from qute_client import App, Client, JobFailed, NotFound, current_job
+from qute_client import App, Client, JobFailed, NotWritten, current_job
 
 MANUAL = (ROOT / "docs/PYTHON-JOBS.md").read_text().split("\n## Tasks\n")[1].split("\n## ")[0]
 TYPES = """
@@ -95,7 +95,7 @@ def test_arguments_and_results_arrive_whatever_their_names(app):
 def test_enqueue_before_any_worker_says_how_to_get_the_topics(app):
     task = app.task(name="nothing")(lambda: None)
     for enqueue in task.enqueue, lambda: asyncio.run(task.aenqueue()):
-        with pytest.raises(NotFound, match=r"does not exist.*create_topics\(\)"):
+        with pytest.raises(NotWritten, match=r"does not exist.*create_topics\(\)"):
             enqueue()
 
 

@@ -56,7 +56,7 @@ pub(super) fn all(findings: &Findings, target: &Target) -> Vec<Check> {
     checks.extend(services::all(&connected, &findings.work.tasks));
     if let Some(Ok(topics)) = &findings.topics {
         let work = &findings.work;
-        checks.extend(groups::all(work));
+        checks.extend(groups::all(&work.backlogs, &work.tasks));
         checks.extend(queues::all(work, topics));
         checks.extend(tasks::all(&work.tasks, work.has_agents));
         checks.extend(archives::all(work, &connected, view));

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use qute_client::group::GroupLag;
+use qute_operations::tasks::Survey;
 
-use super::gather::WorkFindings;
 use super::report::{Check, IF_UNANSWERED, listed, note, warn};
 use crate::text::counted;
 use crate::text::duration::rounded;
@@ -37,11 +37,10 @@ impl Backlog {
     }
 }
 
-pub(super) fn all(work: &WorkFindings) -> Vec<Check> {
-    let tasks = &work.tasks.tasks;
+pub(super) fn all(backlogs: &[Result<Backlog, String>], survey: &Survey) -> Vec<Check> {
+    let tasks = &survey.tasks;
     let is_of_task = |it: &Backlog| tasks.iter().any(|task| task.task.group == it.group);
-    let notable =
-        (work.backlogs.iter().flatten()).filter(|it| it.age > NOTABLE_AGE && !is_of_task(it));
+    let notable = (backlogs.iter().flatten()).filter(|it| it.age > NOTABLE_AGE && !is_of_task(it));
     let (running, stopped): (Vec<_>, Vec<_>) = notable.partition(|it| it.has_members);
     let mut checks = Vec::from_iter(running.into_iter().map(lagging));
     if !stopped.is_empty() {
@@ -51,7 +50,7 @@ pub(super) fn all(work: &WorkFindings) -> Vec<Check> {
             "if their consumers should be running, see docs/MONITORING.md#qutegroupstopped";
         checks.push(note("group", "all", message, advice));
     }
-    if let Some(error) = work.backlogs.iter().find_map(|it| it.as_ref().err()) {
+    if let Some(error) = backlogs.iter().find_map(|it| it.as_ref().err()) {
         let message = format!("not all groups are checked for lag: {error}");
         checks.push(warn("group", "all", message, IF_UNANSWERED));
     }

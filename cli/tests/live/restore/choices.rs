@@ -98,8 +98,13 @@ async fn single_run_without_access_does_not_hide_the_users() {
 
 #[tokio::test]
 async fn archive_that_the_new_cluster_has_begun_is_not_taken_for_the_lost_ones() {
-    let site = Site::with_topics(&[]).await;
-    site.archive("--regex .").await;
+    let site = Site::with_topics(&["qute-mirror.state"]).await;
+    site.archive("qute-mirror.state").await;
     let refused = site.call(RESTORE, "").await;
-    refused.expect(1).says("only the backups of this cluster");
+    refused.expect(1).says("has no topic, and only the backups");
+
+    site.create("empty").await;
+    site.archive("empty").await;
+    let warned = site.ok(RESTORE).await;
+    warned.says("has no records, and only the backups");
 }
