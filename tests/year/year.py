@@ -45,6 +45,9 @@ class Year:
         self._cluster = main.cluster
         self._watch = Watch(recorder, main, standby, database)
         self._week = 0
+        self._scratch_topics: list[str] = []
+        # Held while a broker is dead, and while a topic is created, which needs all three.
+        self._all_brokers = threading.Lock()
 
     def live(self, weeks: int) -> None:
         """The first half is longer than its weeks if its events need that."""
@@ -108,10 +111,17 @@ class Year:
         main.programs["writers weekly"] = main.start_application("writers", deployment)
 
     def _replace_scratch_topic(self) -> None:
-        self._cluster.qute(f"topic create scratch-{self._week} --partitions 2 {AGEING} --timeout 60s")
-        self._cluster.write(f"scratch-{self._week}", [f"{it}\t{it}" for it in range(20)])
-        if self._week > 2:
-            self._cluster.qute(f"topic delete scratch-{self._week - 2} --timeout 60s")
+        if not self._all_brokers.acquire(blocking=False):
+            return
+        name = f"scratch-{self._week}"
+        try:
+            self._cluster.qute(f"topic create {name} --partitions 2 {AGEING} --timeout 60s")
+        finally:
+            self._all_brokers.release()
+        self._scratch_topics.append(name)
+        self._cluster.write(name, [f"{it}\t{it}" for it in range(20)])
+        if len(self._scratch_topics) > 2:
+            self._cluster.qute(f"topic delete {self._scratch_topics.pop(0)} --timeout 60s")
 
     def _read_table(self) -> None:
         with self._recorder.timed("start", "table"):
@@ -146,7 +156,7 @@ class Year:
         self._cluster.qute(f"topic add-partitions orders {len(self._cluster.partitions('orders')) + 2}")
 
     def _replace_disk(self) -> None:
-        with self._recorder.incident("a disk is replaced"):
+        with self._all_brokers, self._recorder.incident("a disk is replaced"):
             self._cluster.brokers[1].kill()
             shutil.rmtree(self._main.directory / "b1")
             self._until_reported("a disk is replaced")
