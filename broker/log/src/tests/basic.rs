@@ -1,7 +1,5 @@
 //! The happy path.
 
-use std::time::{Duration, Instant};
-
 use super::*;
 
 #[test]
@@ -252,11 +250,9 @@ fn s3_file_of_a_purged_segment_is_used_again_and_shows_nothing_of_it() {
     log.save_checkpoint(50, b"state").unwrap();
     block_on(log.purge(LogPosition { term: 1, index: 45 })).unwrap();
     let purged = log.first_index();
-    let end = Instant::now() + Duration::from_secs(30);
-    while spares() != 4 {
-        assert!(Instant::now() < end, "{} spare files", spares());
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    // The files have their names before the writer may take them.
+    wait_until("spare files", || log.jobs.spares_missing(&log.core) == 0);
+    assert_eq!(spares(), 4);
     let segments = log.segment_bases().len();
     while log.segment_bases().len() < segments + 2 {
         fill(&log, 1, 1, 300);
