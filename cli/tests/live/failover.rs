@@ -179,6 +179,32 @@ async fn position_passes_repeats_but_no_foreign_record_and_none_of_an_earlier_to
         .says("can lack 1 record that g had not finished");
 }
 
+/// An outage of the mirror ends a segment of the copy, so retention deletes up to the repeats that follow it.
+#[tokio::test(flavor = "multi_thread")]
+async fn repeats_take_the_place_of_first_copies_that_are_deleted() {
+    let cluster = one().await;
+    let mirror = format!("mirror a -e -g m --prefix dr. --to {}", cluster.bootstrap());
+    cluster.create_topic("a", 1).await.unwrap();
+    feed(&cluster, "produce a", &numbers(0..10)).await.expect(0);
+    ok(&cluster, &mirror).await;
+    ok(&cluster, "group reset m --to 5 --execute --force").await;
+    feed(&cluster, "produce a", &numbers(10..20))
+        .await
+        .expect(0);
+    ok(&cluster, "consume a -g ahead -n 18").await;
+    ok(&cluster, "consume a -g behind -n 7").await;
+    ok(&cluster, &mirror).await;
+    ok(&cluster, "topic trim dr.a --before 10").await;
+    let positions = async || {
+        let rows = ok(&cluster, "failover --output json").await.json();
+        [0, 1].map(|row| ["to", "unfinished", "repeated"].map(|it| rows[row][it].as_u64().unwrap()))
+    };
+    assert_eq!(positions().await, [[23, 2, 0], [12, 13, 0]]);
+    // This prunes the runs.
+    ok(&cluster, &mirror).await;
+    assert_eq!(positions().await, [[23, 2, 0], [12, 13, 0]]);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn short_lived_mirror_prunes_only_the_runs_whose_records_are_all_deleted() {
     let cluster = one().await;

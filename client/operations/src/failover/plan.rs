@@ -254,9 +254,9 @@ async fn add_copy(
                 copy: copy.id.to_string(),
                 partition,
             };
-            let runs = kept_runs(client, &copy.name, &pair, log.end, mirrors).await?;
-            let retained = runs.iter().filter_map(|run| run.within_copy(log.clone()));
-            it.runs.insert(partition, retained.collect());
+            let (runs, repeats) = kept_runs(client, &copy.name, &pair, log.end, mirrors).await?;
+            let retained = runs::retained(&runs, repeats.into_iter(), &log);
+            it.runs.insert(partition, retained);
             it.whole_runs.insert(partition, runs);
         }
         let unknown =
@@ -366,15 +366,15 @@ fn position_of(
     (position, metadata)
 }
 
-/// S38: behind a fork of the copy, the offsets of runs can have other records.
+/// The runs and the repeats. S38: behind a fork of the copy, the offsets of runs can have other records.
 async fn kept_runs(
     client: &Client,
     topic: &str,
     pair: &Pair,
     log_end: u64,
     mirrors: &[Saved],
-) -> Result<Vec<Run>, Error> {
-    let mut kept = Vec::new();
+) -> Result<(Vec<Run>, Vec<Run>), Error> {
+    let (mut kept, mut repeats) = (Vec::new(), Vec::new());
     for mirror in mirrors {
         let Some(seen) = runs::seen(&mirror.runs, pair) else {
             continue;
@@ -385,8 +385,11 @@ async fn kept_runs(
         for run in runs::of_pair(&mirror.runs, pair) {
             kept.extend(run.within_copy(0..end));
         }
+        for run in runs::repeats_of_pair(&mirror.runs, pair) {
+            repeats.extend(run.within_copy(0..end));
+        }
     }
-    Ok(kept)
+    Ok((kept, repeats))
 }
 
 async fn find_unknown(

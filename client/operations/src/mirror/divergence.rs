@@ -12,19 +12,19 @@ use super::state::map::read_range;
 use super::state::runs::{Run, digest};
 use crate::error::Error;
 
-/// The first offset of these runs at which the original has another record, or none. The ranges are the offsets of the two logs.
+/// The first offset of these runs at which the original has another record, or none. The copy still has those in `retained`.
 pub(super) async fn find(
     attempt: &Attempt<'_>,
     place: &TopicPartition,
     runs: &[Run],
+    retained: &[Run],
     original: &Range<u64>,
-    copy: &Range<u64>,
 ) -> Result<Option<u64>, Error> {
     let is_short = runs.iter().any(|it| original.end < it.in_original().end);
-    let mut shared = Vec::from_iter(runs.iter().filter_map(|it| {
-        it.within_original(original.clone())?
-            .within_copy(copy.clone())
-    }));
+    let shared = retained
+        .iter()
+        .filter_map(|it| it.within_original(original.clone()));
+    let mut shared = Vec::from_iter(shared);
     shared.sort_by_key(|it| it.original);
     let replaced = match first_difference(attempt, place, &shared).await {
         Err(error) if !error.is_retriable() => {

@@ -109,8 +109,8 @@ async fn repeats(
     let id = topic.id.to_string();
     Ok(runs.iter().any(|((pair, _), run)| {
         pair.copy == id
-            && !commits.iter().any(|it| {
-                it.partition.partition == pair.partition && it.offset >= run.run().in_copy().end
-            })
+            && !commits
+                .iter()
+                .any(|it| it.partition.partition == pair.partition && it.offset >= run.end())
     }))
 }

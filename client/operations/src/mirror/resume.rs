@@ -73,7 +73,7 @@ struct Resuming<'r, 'a> {
 impl Resuming<'_, '_> {
     async fn run(self) -> Result<(), Error> {
         let (mirroring, place) = (self.attempt.mirroring, self.place);
-        let (mut runs, seen) = self.stored_runs().await;
+        let (mut runs, repeats, seen) = self.stored_runs().await;
         let (mut receipt, copy) = self.check_copy(&runs, seen).await?;
         let mut lacking = None;
         if let Some(fork) = copy.fork {
@@ -88,7 +88,9 @@ impl Resuming<'_, '_> {
             receipt.first_original = receipt.first_original.min(first);
             lacking = Some(first);
         }
-        let replaced = self.check_original(&runs, &copy).await?;
+        let kept = copy.log.start..copy.log.end.min(copy.fork.unwrap_or(u64::MAX));
+        let retained = runs::retained(&runs, repeats.into_iter(), &kept);
+        let replaced = self.check_original(&runs, &retained).await?;
         if let Some(commit) = self.commit {
             let passed = replaced.filter(|it| *it < commit.offset);
             if let Some(offset) = lacking.into_iter().chain(passed).min() {
@@ -107,14 +109,16 @@ impl Resuming<'_, '_> {
         Ok(())
     }
 
-    async fn stored_runs(&self) -> (Vec<Run>, Option<Fingerprint>) {
+    /// With their repeats.
+    async fn stored_runs(&self) -> (Vec<Run>, Vec<Run>, Option<Fingerprint>) {
         let recorder = self.attempt.recorder;
         if !recorder.is_usable() {
-            return (Vec::new(), None);
+            return (Vec::new(), Vec::new(), None);
         }
         let map = recorder.runs.lock().await;
         (
             runs::of_pair(&map.entries, &self.pair),
+            runs::repeats_of_pair(&map.entries, &self.pair).collect(),
             runs::seen(&map.entries, &self.pair),
         )
     }
@@ -187,12 +191,11 @@ impl Resuming<'_, '_> {
     }
 
     /// The offset from which the original can have other records than those that were copied.
-    async fn check_original(&self, runs: &[Run], copy: &Checked) -> Result<Option<u64>, Error> {
+    async fn check_original(&self, runs: &[Run], retained: &[Run]) -> Result<Option<u64>, Error> {
         let (attempt, place) = (self.attempt, self.place);
         let mut fork = attempt.mirroring.forks.borrow().get(&self.id).copied();
         if let Ok(original) = &self.original {
-            let differing =
-                divergence::find(attempt, place, runs, &original.log, &copy.log).await?;
+            let differing = divergence::find(attempt, place, runs, retained, &original.log).await?;
             fork = [fork, original.fork, differing].into_iter().flatten().min();
         }
         if let Some(offset) = fork {

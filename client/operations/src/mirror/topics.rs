@@ -337,7 +337,7 @@ impl<'a> Copies<'a> {
         ));
         let pruning = self.recorder.update(&self.recorder.runs, |runs| {
             let deleted = runs.iter().filter(|((pair, _), entry)| {
-                starts.get(&(pair.copy.clone(), pair.partition)) >= Some(&entry.run().in_copy().end)
+                starts.get(&(pair.copy.clone(), pair.partition)) >= Some(&entry.end())
             });
             deleted.map(|(key, _)| (key.clone(), None)).collect()
         });

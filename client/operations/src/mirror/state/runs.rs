@@ -2,6 +2,8 @@
 //!
 //! A run is stored before its records are committed in the source. Each offset of the original is in one run at most. So the
 //! gaps between runs hold repeats, records of other producers, and records that the original has lost in a forced recovery.
+//!
+//! A repeat is known by its content while its first copy is there. For the time after, a run notes the repeats that follow it.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -17,9 +19,11 @@ use super::map::Changes;
 
 /// For each partition. A crash of the mirror costs one, and so does each write of another producer.
 pub(crate) const RUNS_MAX: usize = 4096;
+/// Behind one run. Each is from a crash without a new record since the last one.
+const REPEATS_MAX: usize = 8;
 
 /// Records that are consecutive in both topics. Void offsets count as records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Run {
     /// The first offset in the original.
     pub(crate) original: u64,
@@ -37,6 +41,9 @@ pub(crate) struct Entry {
     /// S38: a fingerprint of the copy that covers the run. Earlier releases write none, and ignore it.
     #[serde(skip_serializing_if = "Option::is_none")]
     seen: Option<String>,
+    /// Records behind the run that were copied a second time. Earlier releases ignore them too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    repeats: Vec<Run>,
 }
 
 impl Entry {
@@ -46,7 +53,14 @@ impl Entry {
             copy: run.copy,
             records: run.records,
             seen: seen.map(|it| it.to_string()),
+            repeats: Vec::new(),
         }
+    }
+
+    /// It is needed until the copy has deleted the records below this offset.
+    pub(crate) fn end(&self) -> u64 {
+        let repeats = self.repeats.iter().map(|it| it.in_copy().end);
+        repeats.fold(self.run().in_copy().end, u64::max)
     }
 
     pub(crate) fn run(&self) -> Run {
@@ -128,6 +142,40 @@ pub(crate) fn of_pair(entries: &Runs, pair: &Pair) -> Vec<Run> {
     entries.range(keys(pair)).map(|(_, it)| it.run()).collect()
 }
 
+pub(crate) fn repeats_of_pair(entries: &Runs, pair: &Pair) -> impl Iterator<Item = Run> {
+    let all = entries.range(keys(pair));
+    all.flat_map(|(_, it)| it.repeats.iter().copied())
+}
+
+/// The runs within the copy's `log`, and there the repeats of the records that it has deleted.
+pub(crate) fn retained(
+    runs: &[Run],
+    repeats: impl Iterator<Item = Run>,
+    log: &Range<u64>,
+) -> Vec<Run> {
+    let mut retained = Vec::from_iter(runs.iter().filter_map(|it| it.within_copy(log.clone())));
+    for repeat in repeats.filter_map(|it| it.within_copy(log.clone())) {
+        retained.extend(unknown_parts(&retained, repeat));
+    }
+    retained
+}
+
+/// The parts of `new` whose offsets of the original are in none of the runs.
+fn unknown_parts(runs: &[Run], new: Run) -> Vec<Run> {
+    let known = runs
+        .iter()
+        .filter_map(|it| it.within_original(new.in_original()));
+    let mut known = Vec::from_iter(known);
+    known.sort_by_key(|it| it.original);
+    let (mut parts, mut next) = (Vec::new(), 0);
+    for it in known {
+        parts.extend(new.within_original(next..it.original));
+        next = it.in_original().end;
+    }
+    parts.extend(new.within_original(next..u64::MAX));
+    parts
+}
+
 fn keys(pair: &Pair) -> RangeInclusive<RunKey> {
     (pair.clone(), 0)..=(pair.clone(), u64::MAX)
 }
@@ -154,14 +202,38 @@ pub(crate) fn changes(
         found.ok().map(|index| runs[index])
     };
     let removed = old.iter().filter(|it| find(&all, it.copy).is_none());
-    let changed = all.iter().filter(|it| find(&old, it.copy) != Some(**it));
-    removed
-        .map(|it| ((pair.clone(), it.copy), None))
-        .chain(changed.map(|it| ((pair.clone(), it.copy), Some(Entry::new(*it, seen)))))
-        .collect()
+    let mut changes = Vec::from_iter(removed.map(|it| ((pair.clone(), it.copy), None)));
+    // Repeats need a copy that has lost nothing. At the limit, new runs would pass for repeats.
+    let has_repeats = all.len() < RUNS_MAX && {
+        let stored = || old.iter().copied().chain(repeats_of_pair(entries, pair));
+        !new.iter()
+            .any(|new| stored().any(|it| it.contradicts(*new)))
+    };
+    for (index, &run) in all.iter().enumerate() {
+        let key = (pair.clone(), run.copy);
+        let stored = entries.get(&key);
+        let mut repeats = Vec::new();
+        if has_repeats {
+            repeats.extend(stored.iter().flat_map(|it| &it.repeats));
+            let gap = run.in_copy().end..all.get(index + 1).map_or(u64::MAX, |it| it.copy);
+            repeats.extend(new.iter().filter_map(|it| it.within_copy(gap.clone())));
+            repeats.retain(|it| seen.is_some_and(|seen| it.in_copy().end <= seen.end()));
+            repeats.sort_by_key(|it| it.copy);
+            repeats.dedup_by(|next, it| next.copy < it.in_copy().end || it.absorb(*next));
+            repeats.truncate(REPEATS_MAX);
+        }
+        if stored.is_none_or(|it| it.run() != run || it.repeats != repeats) {
+            let entry = Entry {
+                repeats,
+                ..Entry::new(run, seen)
+            };
+            changes.push((key, Some(entry)));
+        }
+    }
+    changes
 }
 
-/// Shortens each run to the beginning that `kept` returns. The last run goes last, since it shows that a cut is due.
+/// Shortens each run to the beginning that `kept` returns, and forgets the repeats. The last run goes last, since it shows that a cut is due.
 pub(crate) fn cut(
     entries: &Runs,
     pair: &Pair,
@@ -195,17 +267,7 @@ fn with(mut runs: Vec<Run>, new: Run) -> Vec<Run> {
             .filter_map(|it| it.within_copy(0..new.copy))
             .collect();
     }
-    let mut known = Vec::from_iter(
-        runs.iter()
-            .filter_map(|it| it.within_original(new.in_original())),
-    );
-    known.sort_by_key(|it| it.original);
-    let mut next = 0;
-    for it in known {
-        runs.extend(new.within_original(next..it.original));
-        next = it.in_original().end;
-    }
-    runs.extend(new.within_original(next..u64::MAX));
+    runs.extend(unknown_parts(&runs, new));
     runs.sort_by_key(|it| it.copy);
     runs.dedup_by(|next, run| run.absorb(*next));
     runs.truncate(RUNS_MAX);
@@ -236,6 +298,43 @@ pub(crate) mod tests {
             new.into_iter().fold(Vec::new(), with),
             [run(40..60, 0), run(60..70, 30)]
         );
+    }
+
+    #[test]
+    fn repeats_stand_in_for_deleted_records_until_the_copy_loses_its_end() {
+        let pair = Pair {
+            original: "o".to_owned(),
+            copy: "c".to_owned(),
+            partition: 0,
+        };
+        let mut entries = Runs::new();
+        let mut add = |new| {
+            let seen = Some(Fingerprint::new(99, 100, None));
+            for (key, entry) in changes(&entries, &pair, &[new], seen) {
+                match entry {
+                    Some(entry) => entries.insert(key, entry),
+                    None => entries.remove(&key),
+                };
+            }
+            entries.clone()
+        };
+        add(run(40..60, 0));
+        add(run(52..55, 20));
+        let stored = add(run(55..70, 23));
+        assert_eq!(
+            serde_json::to_string(&stored[&(pair.clone(), 0)]).unwrap(),
+            r#"{"original":40,"copy":0,"records":20,"seen":"99@100","repeats":[{"original":52,"copy":20,"records":8}]}"#
+        );
+        assert_eq!(stored[&(pair.clone(), 0)].end(), 28);
+        let runs = of_pair(&stored, &pair);
+        let from = |start| retained(&runs, repeats_of_pair(&stored, &pair), &(start..38));
+        assert_eq!(from(0), [run(40..60, 0), run(60..70, 28)]);
+        assert_eq!(
+            from(15),
+            [run(55..60, 15), run(60..70, 28), run(52..55, 20)]
+        );
+        assert_eq!(from(22), [run(60..70, 28), run(54..60, 22)]);
+        assert_eq!(repeats_of_pair(&add(run(70..72, 21)), &pair).count(), 0);
     }
 
     #[test]
