@@ -47,6 +47,11 @@ fn records_and_backups_in_the_store_are_counted_read_and_verified() -> Result<()
             .run()?
             .expect(1)?
             .says("NoSuchBucket")?;
+        cluster
+            .qute(["cluster", "restore", "--archive", "s3://no-such-bucket"])
+            .run()?
+            .expect(1)?
+            .says("the bucket does not exist")?;
         archive(&url)
             .env("AWS_SECRET_ACCESS_KEY", "wrong")
             .run()?

@@ -77,6 +77,18 @@ async fn warnings(cluster: &Cluster) -> String {
     Vec::from_iter(lines).join("\n")
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_warns_of_workers_that_wait_for_their_topic() {
+    let cluster = one().await;
+    let client = cluster.client().await.unwrap();
+    let worker = client.consumer("typo").queue("q").open().await.unwrap();
+    assert_has(
+        &warnings(&cluster).await,
+        &["queue\tq\tits workers wait for a topic"],
+    );
+    worker.close(crate::LIMIT).await.unwrap();
+}
+
 #[track_caller]
 fn assert_has(text: &str, parts: &[&str]) {
     for part in parts {

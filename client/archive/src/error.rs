@@ -11,13 +11,13 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 pub enum ErrorKind {
     /// A URL or a setting is wrong.
     Invalid,
-    /// Going on would lose records, or mix up two histories.
+    /// Going on would lose records or mix up two histories, or the bucket does not exist.
     Refused,
     /// There are no credentials for the store, or it refuses them.
     Denied,
     /// The store has failed or not answered. A later attempt can succeed.
     Unavailable,
-    /// An object, the archive or its bucket does not exist.
+    /// An object or the archive does not exist.
     Missing,
     /// An object fails its checks, or is too large.
     Damaged,

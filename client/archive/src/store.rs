@@ -301,7 +301,14 @@ impl Archive {
         let limit = REQUEST_TIMEOUT + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
         let (kind, cause) = match tokio::time::timeout(limit, request).await {
             Ok(Ok(answer)) => return Ok(answer),
-            Ok(Err(error)) => (kind_of(&error), causes(&error)),
+            Ok(Err(error)) => match causes(&error) {
+                // It would pass for a missing object.
+                text if text.contains("<Code>NoSuchBucket</Code>") => (
+                    ErrorKind::Refused,
+                    "the bucket does not exist (NoSuchBucket)".to_owned(),
+                ),
+                text => (kind_of(&error), text),
+            },
             Err(_) => (
                 ErrorKind::Unavailable,
                 format!("no answer within {limit:?}"),

@@ -270,6 +270,7 @@ impl Dialer {
         let link = Arc::new(self.slow_links.open(&target.address, lane, timeout));
         let socket = Socket::new(stream, Arc::clone(&link));
         let (closed, refusal) = (Arc::clone(&socket.closed), Arc::clone(&socket.refusal));
+        let has_answered = Arc::clone(&socket.has_answered);
         let mut socket = Some(TokioIo::new(socket));
         let hand_over = tower::service_fn(move |_: Uri| {
             let socket = socket.take();
@@ -296,7 +297,11 @@ impl Dialer {
             .hello(hello)
             .await
             .map_err(|status| {
-                let cause = cause_of(&status);
+                let mut cause = cause_of(&status);
+                if !has_answered.load(Ordering::Relaxed) {
+                    cause +=
+                        " (it has said nothing: is that the `listen` port of a broker that runs?)";
+                }
                 if let Some(refusal) = refusal.get() {
                     return Error::new(Code::Tls, refusal.clone()).with_cause(&status);
                 }

@@ -30,6 +30,7 @@ pub(super) struct Socket {
     /// Why the broker has ended the connection: it is not encrypted, or the client's certificate does not count. Callers only
     /// learn that the connection is gone.
     pub(super) refusal: Arc<OnceLock<String>>,
+    pub(super) has_answered: Arc<AtomicBool>,
     pub(super) closed: Arc<AtomicBool>,
 }
 
@@ -41,6 +42,7 @@ impl Socket {
             has_ended: false,
             link,
             refusal: Arc::default(),
+            has_answered: Arc::default(),
             closed: Arc::default(),
         }
     }
@@ -78,6 +80,7 @@ impl AsyncRead for Socket {
         if read.is_pending() || std::mem::replace(&mut self.has_read, true) {
             return read;
         }
+        self.has_answered.store(bytes > 0, Ordering::Relaxed);
         let first = buf.filled().get(before..).unwrap_or_default();
         let mut places = first.windows(NEEDS_TLS.len());
         let refusal = match &read {

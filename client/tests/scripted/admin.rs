@@ -48,6 +48,21 @@ async fn connect_to_nobody_names_the_cause_for_each_endpoint() {
     assert!(began.elapsed() < Duration::from_secs(5));
 }
 
+/// The HTTP port of a broker does that.
+#[tokio::test]
+async fn server_that_closes_without_an_answer_is_suspected_of_being_another_port() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let config = ClientConfig::new(&listener.local_addr().unwrap().to_string()).unwrap();
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let _ = stream.readable().await;
+        }
+    });
+    let connecting = Client::connect_with(config.call_timeout(Duration::from_secs(1)));
+    let error = connecting.await.unwrap_err().to_string();
+    assert!(error.contains("the `listen` port"), "{error}");
+}
+
 #[tokio::test]
 async fn connect_tries_every_address_and_a_silent_one_does_not_hold_it_up() {
     let fake = Fake::start(1, 1).await;

@@ -25,7 +25,10 @@ pub(super) fn all(work: &WorkFindings, topics: &[TopicDescription]) -> Vec<Check
         match lag {
             Ok(lag) => {
                 if let Some((summary, status)) = lag.queue.zip(lag.jobs.as_ref()) {
-                    checks.extend(queue(name, summary, status));
+                    match lag.partitions.is_empty() && lag.members > 0 {
+                        true => checks.push(without_topic(name)),
+                        false => checks.extend(queue(name, summary, status)),
+                    }
                     has_level_4 &= status.is_detailed;
                     for retention in Retention::of_queue(lag, topics) {
                         let limit_ms = retention.age_limit_ms(name);
@@ -77,6 +80,11 @@ pub(super) fn all(work: &WorkFindings, topics: &[TopicDescription]) -> Vec<Check
         warn("dead-letters", topic, message, advice)
     }));
     checks
+}
+
+fn without_topic(name: &str) -> Check {
+    let advice = "create their topic, or correct its name or pattern in the workers";
+    warn("queue", name, "its workers wait for a topic", advice)
 }
 
 /// Whether an SQS client has asked that the messages of this queue expire at that age, or earlier.

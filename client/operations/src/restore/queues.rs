@@ -56,6 +56,9 @@ pub(super) async fn restore(
         }
     } else if wanted.partitions.is_empty() && postponed == 0 {
         // A queue without members exists only by its offsets.
+        if notes.is_empty() {
+            notes.push("it has no offsets, so its workers create it".to_owned());
+        }
         return Ok((RestoreAction::Keep, notes));
     }
     if let Some(members @ 1..) = described.as_ref().map(|it| it.listing.members) {
