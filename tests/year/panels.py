@@ -48,7 +48,9 @@ PANELS = {
         ),
     ),
     # A producer is remembered for a real day.
-    "producers": Panel("producers in a broker, kB", None, query=of_kinds(state="max(qute_producer_state_bytes) / 1e3")),
+    "producers": Panel(
+        "producers in a broker, kB", None, query=of_kinds(memory="max(qute_producer_state_bytes) / 1e3")
+    ),
     "series": Panel("series of metrics", 30, query="sum by (job) (scrape_samples_scraped)"),
     "rows": Panel("rows of qute-postgres", 30),
     "start": Panel("time of a start, s", 1, 0.5, is_logarithmic=True),

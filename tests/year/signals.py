@@ -35,7 +35,9 @@ INCIDENTS = {
     "the programs start": Incident(allowed=("doctor retention", "doctor queue", "doctor task", "doctor compaction")),
     "a broker restarts": Incident(allowed=BROKER_AWAY),
     "a disk is replaced": Incident(
-        ("QuteBrokerDead", "QutePartitionsUnderReplicated", "doctor broker"), (*BROKER_AWAY, "QuteBrokerNotReady")
+        ("QuteBrokerDead", "QutePartitionsUnderReplicated", "doctor broker"),
+        # While 300 replicas are filled on two shared cores, a round of the archive can exceed its 15 s. No alert may fire.
+        (*BROKER_AWAY, "QuteBrokerNotReady", "doctor task archive/"),
     ),
     "certificates near their end": Incident(
         ("QuteCertificateExpiring", "QuteCredentialExpiring", "doctor certificate"),

@@ -41,15 +41,15 @@ def doctor(installation: Installation) -> dict[str, str]:
     return {f"doctor {it['check']} {it['subject']}": it["message"] for it in checks if it["status"] != "ok"}
 
 
-def disk_use(directory: Path) -> tuple[float, int]:
-    """The MB and the number of the files, without a journal below the directory."""
-    blocks = []
+def file_sizes(directory: Path) -> dict[str, int]:
+    """The bytes that each file takes on the disk, without a journal below the directory."""
+    sizes = {}
     for folder, folders, files in os.walk(directory):
         folders[:] = [it for it in folders if it != "journal"]
         for name in set(files) - {"BALLAST"}:
             with suppress(FileNotFoundError):
-                blocks.append(os.stat(f"{folder}/{name}").st_blocks)
-    return sum(blocks) * 512 / 1e6, len(blocks)
+                sizes[f"{folder}/{name}"] = os.stat(f"{folder}/{name}").st_blocks * 512
+    return sizes
 
 
 class Watch:
@@ -58,6 +58,7 @@ class Watch:
         self._address = f"{main.cluster.hosts[0]}:{PROMETHEUS_PORT}"
         # By process: when it was last seen, and its CPU time then.
         self._cpu: dict[int, tuple[float, float]] = {}
+        self._events_id: str = main.cluster.json("topic describe events")["id"]
         self.alerts: dict[str, str] = {}
         self.checks: dict[str, str] = {}
         self._start_prometheus()
@@ -104,16 +105,28 @@ class Watch:
             if panel.query:
                 results = self._ask(f"query?{urlencode({'query': panel.query})}")["result"]
                 self._recorder.measure(name, {" ".join(it["metric"].values()): float(it["value"][1]) for it in results})
-        directories = {f"broker {it}": self._main.directory / f"b{it}" for it in range(3)}
-        uses = {name: disk_use(it) for name, it in (directories | {"standby": self._standby.directory / "b0"}).items()}
-        self._recorder.measure("disk", {name: megabytes for name, (megabytes, _) in uses.items()})
-        self._recorder.measure("files", {name: files for name, (_, files) in uses.items()})
-        self._recorder.measure("journal", {name: disk_use(it / "journal")[0] for name, it in directories.items()})
+        for number in range(3):
+            directory = self._main.directory / f"b{number}"
+            self._sample_disk(f"broker {number}", directory)
+            journal = sum(file_sizes(directory / "journal").values())
+            self._recorder.measure("journal", {f"broker {number}": journal / 1e6})
+        self._sample_disk("standby", self._standby.directory / "b0")
         overdue = self._ask(f"query?{urlencode({'query': OVERDUE})}")["result"]
         self._recorder.measure("overdue", {it["metric"]["topic"]: float(it["value"][1]) for it in overdue})
         tables = "qute_handled", "qute_outbox", "qute_outbox_refused"
         (counts,) = self._database.sql("SELECT " + ", ".join(f"(SELECT count(*) FROM {it})" for it in tables))
         self._recorder.measure("rows", dict(zip(tables, map(float, counts.split("|")), strict=True)))
+
+    def _sample_disk(self, name: str, directory: Path) -> None:
+        """The checkpoints of `events` grow with the producers, which are all that they hold, so they count there."""
+        sizes = file_sizes(directory)
+        checkpoints = sum(
+            size for path, size in sizes.items() if self._events_id in path and path.endswith((".ckpt", ".copy"))
+        )
+        self._recorder.measure("disk", {name: (sum(sizes.values()) - checkpoints) / 1e6})
+        self._recorder.measure("files", {name: len(sizes)})
+        if name == "broker 0":
+            self._recorder.measure("producers", {"checkpoints of events": checkpoints / 1e3})
 
     def sample_processes(self) -> None:
         standby = {f"standby {name.split()[0]}": it for name, it in self._standby.servers().items()}
