@@ -100,6 +100,7 @@ pub(crate) enum Due {
 #[derive(Debug)]
 pub(crate) struct Lease {
     epoch: u64,
+    ended_sessions: u64,
     /// As the coordinator has accepted it.
     timeout: Duration,
     session: Session,
@@ -112,6 +113,7 @@ impl Lease {
     pub(crate) fn new(timeout: Duration) -> Self {
         Self {
             epoch: 1,
+            ended_sessions: 0,
             timeout,
             session: Session::Unknown,
             stream: Stream::Closed,
@@ -121,6 +123,10 @@ impl Lease {
 
     pub(crate) fn epoch(&self) -> u64 {
         self.epoch
+    }
+
+    pub(crate) fn ended_sessions(&self) -> u64 {
+        self.ended_sessions
     }
 
     pub(crate) fn timeout(&self) -> Duration {
@@ -239,8 +245,21 @@ impl Lease {
         // session.
         *self = Self {
             epoch: self.epoch + 1,
+            ended_sessions: self.ended_sessions + 1,
             ..Self::new(self.timeout)
         };
+    }
+
+    /// S33: a queue returns the jobs of an expired worker only to a later epoch. A join without an answer can have been applied,
+    /// and have expired in turn, so a worker that returns names no epoch twice.
+    pub(crate) fn pass_unconfirmed_epoch(&mut self) {
+        if self.session == Session::Unconfirmed && self.ended_sessions > 0 {
+            *self = Self {
+                epoch: self.epoch + 1,
+                ended_sessions: self.ended_sessions,
+                ..Self::new(self.timeout)
+            };
+        }
     }
 
     // Updates.
@@ -381,6 +400,24 @@ mod tests {
         lease.end();
         assert_eq!((lease.epoch(), lease.next_due()), (2, None));
         assert!(join(&mut lease, 5, start + TIMEOUT).unwrap().is_some());
+    }
+
+    #[test]
+    fn s33_worker_that_returns_repeats_no_unanswered_join() {
+        let now = env::now();
+        let next_join = |lease: &mut Lease| {
+            lease.pass_unconfirmed_epoch();
+            lease.join(now);
+            lease.epoch()
+        };
+        let mut lease = Lease::new(TIMEOUT);
+        assert_eq!([next_join(&mut lease), next_join(&mut lease)], [1, 1]);
+        lease.end();
+        assert_eq!([next_join(&mut lease), next_join(&mut lease)], [2, 3]);
+        lease.pass_unconfirmed_epoch();
+        let confirmation = join(&mut lease, 5, now).unwrap().unwrap();
+        lease.extend(confirmation);
+        assert_eq!((next_join(&mut lease), lease.ended_sessions()), (4, 1));
     }
 
     #[test]

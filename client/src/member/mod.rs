@@ -252,6 +252,9 @@ impl Member {
     /// Begins another stream, whose first message is this join.
     pub(crate) fn open(&mut self, now: Instant) -> v1::Join {
         self.close();
+        if self.partitions.only_watches() {
+            self.lease.pass_unconfirmed_epoch();
+        }
         self.lease.join(now);
         let timeout_ms = self.settings.session_timeout.as_millis();
         v1::Join {

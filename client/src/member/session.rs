@@ -224,7 +224,7 @@ impl Session {
                 self.leave_by,
             ];
             let due = due.into_iter().flatten().min();
-            let epoch = self.member.lease.epoch();
+            let ended = self.member.lease.ended_sessions();
             self.starvation.expect(due);
             let step = tokio::select! {
                 biased;
@@ -247,7 +247,7 @@ impl Session {
                 () = until(due) => self.on_time(),
             };
             self.check_starvation();
-            if self.member.lease.epoch() != epoch {
+            if self.member.lease.ended_sessions() != ended {
                 self.shared.stats.sessions_lost.increment();
             }
             match step {
