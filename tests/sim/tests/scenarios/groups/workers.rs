@@ -95,6 +95,43 @@ fn s33_jobs_run_once_through_outages_of_the_broker_and_of_the_only_worker() -> R
 }
 
 #[test]
+fn s33_worker_keeps_its_job_although_a_join_without_an_answer_has_expired() -> Result<()> {
+    scenario(async |world| {
+        let (cluster, begun) = (Cluster::started(&world, 1, &[]).await?, Begun::default());
+        let client = cluster.client().await?;
+        client
+            .create_topic(TopicSpec::new("jobs").partitions(1))
+            .await?;
+        let worker = start_worker(&cluster, &begun).await;
+        let (network, host) = (&world.network, worker.host.ip);
+        send(&client, 120).await?;
+        sleep(SECOND).await;
+        let until_members = async |count: usize| {
+            while client.groups().describe("q").await?.members.len() != count {
+                sleep(SECOND / 50).await;
+            }
+            anyhow::Ok(())
+        };
+        // The second outage begins while the answer to the join is on its way.
+        network.set_distance(host, SECOND / 5);
+        for _ in 0..2 {
+            network.set_power(host, false);
+            network.reset(host);
+            timeout(LONG, until_members(0)).await??;
+            network.set_power(host, true);
+            timeout(LONG, until_members(1)).await??;
+        }
+        sleep(180 * SECOND).await;
+        let status = client.groups().queue_status("q").await?;
+        ensure!(
+            status.finished == 1 && *begun.lock() == [0],
+            "{status:?} {begun:?}"
+        );
+        Ok(())
+    })
+}
+
+#[test]
 fn new_job_does_not_wait_for_the_session_of_a_watcher_that_is_dead_or_frozen() -> Result<()> {
     scenario(async |world| {
         let (cluster, begun) = (Cluster::started(&world, 1, &[]).await?, Begun::default());
