@@ -81,11 +81,11 @@ class Kubelet(threading.Thread):
         self.publish_names([item for item in objects.values() if item["kind"] == "EndpointSlice"])
 
     def provide(self, path: str, claim: Object) -> None:
-        """A volume has one MiB of memory for each GiB of its claim."""
+        """A volume has four MiB of memory for each GiB of its claim, which holds all flights and a full journal."""
         uid, size = claim["metadata"]["uid"], claim["spec"]["resources"]["requests"]["storage"]
         if self.sizes.get(uid) == size:
             return
-        options, directory = f"size={size.removesuffix('Gi')}M", f"/volumes/{uid}"
+        options, directory = f"size={4 * int(size.removesuffix('Gi'))}M", f"/volumes/{uid}"
         if uid in self.sizes:
             self.host.sh(f"mount -t tmpfs -o remount,{options} volume {directory}")
             self.call("PATCH", f"{path}/status", {"status": {"capacity": {"storage": size}}})

@@ -177,7 +177,7 @@ def check_growing(release: Release) -> None:
     assert "KUBERNETES.md#growing-the-volumes" in release.refusal("--set brokers.storage.size=200Gi")
     cluster.sh(claims + stateful_set)
     release.install(values)
-    cluster.until("more space", lambda: broker_metric(cluster, "qute_storage_capacity_bytes") == [200 << 20] * 3)
+    cluster.until("more space", lambda: broker_metric(cluster, "qute_storage_capacity_bytes") == [800 << 20] * 3)
     assert (lasting_uids(cluster), cluster.secrets()) == (uids, secrets)
     (claim,) = cluster.get("statefulset qute")["qute"]["spec"]["volumeClaimTemplates"]
     assert claim["spec"]["resources"]["requests"]["storage"] == "200Gi"
