@@ -174,6 +174,12 @@ impl Preallocation {
         let inner = self.inner.lock();
         inner.end.saturating_sub(inner.write_pos)
     }
+
+    /// Whether a whole block lies behind the last frame, or is being written there.
+    pub(crate) fn has_unused_blocks(&self) -> bool {
+        let inner = self.inner.lock();
+        inner.piece.is_some() || inner.end >= inner.write_pos + PAGE
+    }
 }
 
 impl Inner {
@@ -200,6 +206,17 @@ mod tests {
         assert_eq!(blocks.claim(100), (100, true));
         blocks.close();
         assert!(blocks.next_piece(1 << 20).is_none());
+    }
+
+    #[test]
+    fn piece_counts_as_unused_blocks_while_it_is_written() {
+        let blocks = Preallocation::new(1, PathBuf::from("a"), 0, 0);
+        blocks.claim(100);
+        assert!(!blocks.has_unused_blocks());
+        assert!(blocks.next_piece(1 << 20).is_some());
+        assert!(blocks.has_unused_blocks());
+        blocks.piece_done(true);
+        assert!(blocks.has_unused_blocks());
     }
 
     #[test]

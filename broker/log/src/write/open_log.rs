@@ -22,7 +22,6 @@ use super::pause::Pause;
 use super::queue::{Done, ExclusiveOp, LogOp, MetaWrite};
 use super::write_buffers::WriteBuffers;
 use super::writer::{JournaledBatch, PendingFrame, Writer};
-use crate::disk::ballast::BLOCK_BYTES;
 use crate::entry::EntryKind;
 use crate::error::Error;
 use crate::format::meta_record::{MetaRecord, TruncationMark};
@@ -224,7 +223,7 @@ impl OpenLog {
             }
             let (record, stage) = match (op, self.stage) {
                 (_, Stage::Marked) => return Needs::LentStep,
-                (None, Stage::New) if self.core.preallocation.bytes() >= BLOCK_BYTES => {
+                (None, Stage::New) if self.core.preallocation.has_unused_blocks() => {
                     return Needs::LentStep;
                 }
                 // S3: what is truncated is void before it is written over.
