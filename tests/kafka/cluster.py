@@ -6,10 +6,12 @@ All suites and benchmarks in Python start their servers with this module, except
 import json
 import os
 import random
+import socket
 import subprocess
 import threading
 import time
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, final
 
@@ -104,6 +106,7 @@ class Cluster:
         self.bootstrap = ",".join(self.listeners)
         self.processes: list[Process] = []
         self._starting = threading.Lock()
+        self._reserved = ExitStack()
         self.brokers: dict[int, Process] = {}
         self.gateways: dict[int, Process] = {}
         first = self.hosts[0]
@@ -127,6 +130,24 @@ class Cluster:
     def __exit__(self, *_: object) -> None:
         for process in self.processes:
             process.kill()
+        self._reserved.close()
+
+    def reserve_dev_port(self) -> int:
+        """A port of 127.0.0.1 for `qute dev`, which cannot choose one, and also listens 80 above it."""
+        for _ in range(100):
+            with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as gossip:
+                port = self._reserve(0)
+                self._reserve(port + 80)
+                gossip.bind(("127.0.0.1", port))
+                return port
+        raise AssertionError("no ports are free for `qute dev`")
+
+    def _reserve(self, port: int) -> int:
+        # The kernel gives a bound port to nobody else. A server that names it can still listen on it, by SO_REUSEADDR.
+        held = self._reserved.enter_context(socket.socket())
+        held.bind(("127.0.0.1", port))
+        held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        return int(held.getsockname()[1])
 
     def start(self, name: str, command: Sequence[str | Path]) -> Process:
         with self._starting:

@@ -1,7 +1,6 @@
 """`qute dev --kafka`."""
 
 import os
-import random
 
 import pytest
 from confluent_kafka import KafkaException
@@ -15,8 +14,7 @@ LEVEL = "TEST_QUTE_FEATURE_LEVEL"
 
 
 def start_dev(cluster, *variables):
-    # The broker cannot choose a free port by itself.
-    flags = f"dev --port {random.randrange(27100, 27600)} --data-dir dev{len(cluster.processes)} --kafka --kafka-port 0"
+    flags = f"dev --port {cluster.reserve_dev_port()} --data-dir dev{len(cluster.processes)} --kafka --kafka-port 0"
     dev = cluster.start("dev", ["env", *variables, program("qute"), *flags.split()])
     until("it prints both addresses", lambda: len(dev.lines()) == 2 or dev.assert_running())
     return dev, dev.lines()[1].removeprefix("kafka ")

@@ -1,6 +1,5 @@
 """The SDKs and frameworks, with nothing but an endpoint and keys, and the blocks of docs/SQS.md."""
 
-import random
 import re
 import sys
 from pathlib import Path
@@ -28,8 +27,7 @@ def test_manual_shows_the_example(language, file):
 
 def test_first_steps_of_the_manual_work_with_qute_dev(cluster):
     start, walk, *_ = blocks("sh")
-    # The broker cannot choose a free port by itself.
-    port = random.randrange(27100, 27300)
+    port = cluster.reserve_dev_port()
     dev = cluster.start("dev", [program("qute"), *start.split()[1:], *f"--port {port} --sqs-port 0".split()])
     while_running(dev, "it prints both addresses", lambda: len(dev.lines()) == 2)
     url = dev.lines()[1].removeprefix("sqs ")
