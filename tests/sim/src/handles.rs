@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::{join_all, pending};
 use parking_lot::Mutex;
+use qute_client::group::{JobFilter, JobState};
 use qute_client::jobs::{Cancellation, Ended, JobClient, JobHandle, Outcome, RunningJob};
 use qute_client::{
     Client, ClientConfig, ConsumedRecord, ErrorKind, Failure, HandlerError, ProducerConfig, Record,
@@ -230,7 +231,13 @@ impl Handles {
 
     async fn judge_jobs(&self, client: &Client) -> Result<usize> {
         let is_idle = async || {
-            let it = client.admin().groups().queue_status(JOBS).await?;
+            let groups = client.admin().groups();
+            let it = groups.queue_status(JOBS).await?;
+            // Parked jobs can fill a queue with a small limit. This is what `qute doctor` then advises.
+            if it.is_full && it.parked > 0 {
+                let parked = JobFilter::state(JobState::Parked);
+                groups.cancel_jobs(JOBS, parked).await?;
+            }
             Ok((it.ready + it.running + it.retrying == 0).then_some(()))
         };
         until("the jobs with handles have ended", WITHIN, is_idle).await?;
