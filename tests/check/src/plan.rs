@@ -130,6 +130,8 @@ pub struct Plan {
     pub damage: Vec<Damage>,
     pub topic_operations: Vec<TopicOperation>,
     pub placement_operations: Vec<PlacementOperation>,
+    /// The partitions whose replicas or leaders are moved by work beside the plan.
+    pub moved_partitions: Vec<(&'static str, u32)>,
     pub broker_operations: Vec<BrokerOperation>,
     pub operation_pause_max_ms: u64,
     /// Whether all machines are switched off once, for longer than the default retention.
@@ -397,6 +399,7 @@ impl Plan {
             },
             topic_operations: subset(dice, 50, &of_topics),
             placement_operations,
+            moved_partitions: Vec::new(),
             broker_operations: subset(dice, 35, &of_brokers),
             operation_pause_max_ms: dice.one_of([2_000, 5_000, 10_000]),
             has_long_shutdown: dice.percent(if has_damage { 40 } else { 6 }),

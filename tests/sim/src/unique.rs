@@ -63,6 +63,9 @@ pub(crate) struct UniqueJobs {
 }
 
 impl UniqueJobs {
+    /// The topic whose first partition is moved.
+    pub(crate) const MOVED: &str = TOPIC;
+
     /// Creates the topic.
     pub(crate) async fn start(config: ClientConfig, hosts: [Arc<Host>; 2]) -> Result<Self> {
         let spec = TopicSpec::new(TOPIC).partitions(one_of([1, 1, 2]));

@@ -97,11 +97,12 @@ async fn expect_same_leaders(cluster: &Cluster, before: &Epochs, cause: &str) ->
 
 /// The epochs of the leaders that have no reason for a transfer.
 async fn preferred_leaders(cluster: &Cluster) -> Result<Epochs> {
-    let mut epochs = BTreeMap::new();
+    let (mut epochs, moved) = (BTreeMap::new(), &cluster.plan.moved_partitions);
     for topic in cluster.client().list_topics().await? {
         for it in topic.partitions {
             let replicas = Vec::from_iter(it.replicas.iter().map(|it| it.broker));
-            if replicas.len() >= 3 && it.leader == Some(replicas[0]) {
+            let is_moved = moved.contains(&(topic.name.as_str(), it.partition));
+            if replicas.len() >= 3 && it.leader == Some(replicas[0]) && !is_moved {
                 epochs.insert(
                     (topic.name.clone(), it.partition, replicas),
                     it.leader_epoch,

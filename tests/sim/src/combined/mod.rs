@@ -118,7 +118,11 @@ pub(crate) async fn run(world: &Arc<World>, seed: u64) -> Result<Report> {
     } else {
         3
     };
-    let plan = Plan::beside_features(seed, brokers);
+    let moved = [Transfers::MOVED.as_slice(), &[UniqueJobs::MOVED]].concat();
+    let plan = Plan {
+        moved_partitions: moved.into_iter().map(|topic| (topic, 0)).collect(),
+        ..Plan::beside_features(seed, brokers)
+    };
     let cluster = Deployed::for_plan(world, &plan);
     let setup = Setup::choose(&recoveries);
     let settings = Settings {

@@ -28,6 +28,7 @@ use anyhow::{Result, bail};
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 use parking_lot::Mutex;
+use qute_client::raw::tasks;
 use qute_client::{Client, ClientConfig, TopicSpec, raw};
 use qute_env::random::rng;
 use qute_operations::mirror::{self, Mirroring};
@@ -127,6 +128,9 @@ pub(crate) async fn hit_brokers(cluster: &Cluster, length: Duration) -> Result<(
 }
 
 impl Transfers {
+    /// The topics whose first partitions are moved.
+    pub(crate) const MOVED: [&str; 3] = [ACCOUNTS[0], ACCOUNTS[1], SUCCESSORS];
+
     /// Creates the topics, and starts the programs.
     pub(crate) async fn start(config: ClientConfig, hosts: [Arc<Host>; 3]) -> Result<Self> {
         let client = Client::lazy(config.clone())?;
@@ -235,7 +239,7 @@ impl Transfers {
             let mut brokers = admin.brokers().await.unwrap_or_default();
             brokers.shuffle(&mut rng());
             let brokers = Vec::from_iter(brokers.iter().take(3).map(|it| it.id));
-            let topic = one_of([ACCOUNTS[0], ACCOUNTS[1], SUCCESSORS]);
+            let topic = one_of(Self::MOVED);
             let done = match (rng().random_range(0..3), brokers.first()) {
                 (0, Some(_)) => admin.move_replicas(topic, 0, &brokers).await,
                 (1, Some(leader)) => admin.prefer_leader(topic, 0, *leader).await,
@@ -327,6 +331,12 @@ impl Transfers {
         until("the transfers are deleted", WITHIN, async || {
             for name in [GROUP, QUEUE] {
                 unless_missing(client.groups().delete(name).await)?;
+            }
+            // The mirror is killed, so its last report would stay.
+            for task in tasks::list(client).await.complete()? {
+                if task.group.contains(COPY_PREFIX) {
+                    tasks::forget(client, &task.group, task.kind, &task.name).await?;
+                }
             }
             for topic in client.list_topics().await? {
                 if topic.name.starts_with("transfers.") {
