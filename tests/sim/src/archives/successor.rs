@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use qute_archive::{Archive, Archiver};
 use qute_client::{Client, ConsumerBuilder, Position, TopicDescription, TopicId, raw};
 use tokio::time::timeout;
@@ -60,7 +60,7 @@ impl Run {
                 let bounds: Vec<_> =
                     insist(async || topic.bounds().await.into_iter().collect()).await;
                 let compared =
-                    compare_batches(&topic, &bounds, &self.sound_archive(), it.id).await?;
+                    compare_batches(&topic, &bounds, &self.sound_archive(), it.id, false).await?;
                 self.count("compared_batches", compared);
             }
         }
@@ -178,11 +178,14 @@ impl Run {
 
 /// S39: each batch up to these ends has the offset, the broker time and the checksum of the one that is archived for the topic `id`.
 /// Returns their number.
+///
+/// After wrong clocks, a restore can meet a time in the future. That batch and the later ones of the restore get the present.
 pub(crate) async fn compare_batches(
     topic: &raw::Topic,
     logs: &[Range<u64>],
     archive: &Archive,
     id: TopicId,
+    has_wrong_clocks: bool,
 ) -> Result<u64> {
     let identity = |it: &raw::Batch| (it.base_offset, it.broker_time_ms, it.batch.header().crc);
     let (name, mut compared) = (topic.name(), 0);
@@ -198,6 +201,7 @@ pub(crate) async fn compare_batches(
             Ok(batches)
         };
         let history = archive.history(name, id, number).await?;
+        let mut changed = Vec::new();
         // The newest one first, since an archive that is behind lacks it.
         for batch in insist(read).await.iter().rev() {
             let chunk = history.read(batch.end() - 1).await?;
@@ -205,11 +209,24 @@ pub(crate) async fn compare_batches(
                 identity(batch),
                 chunk.and_then(|it| it.batches.first().map(identity)),
             );
-            ensure!(
-                Some(stored) == archived,
-                "{name}/{number} has {stored:?}, and its archive {archived:?}"
-            );
+            match archived {
+                Some(it) if it == stored => {}
+                Some(it) if has_wrong_clocks && (it.0, it.2) == (stored.0, stored.2) => {
+                    changed.push((stored.0, stored.1, it.1));
+                }
+                _ => bail!("{name}/{number} has {stored:?}, and its archive {archived:?}"),
+            }
             compared += 1;
+        }
+        if let (Some(&(newest, ..)), Some(&(_, stored_ms, archived_ms))) =
+            (changed.first(), changed.last())
+        {
+            let origin = archive.origin(name, id).await?;
+            let restored_end = origin.and_then(|it| it.ends.get(number as usize).copied());
+            ensure!(
+                restored_end.is_some_and(|end| newest < end) && stored_ms < archived_ms,
+                "{name}/{number} has other times than its archive at {changed:?}"
+            );
         }
     }
     Ok(compared)

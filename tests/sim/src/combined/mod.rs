@@ -214,7 +214,7 @@ impl Run {
         let runs = ranked.judge().boxed_local().await;
         let runs = runs.map_err(|error| Violation::new("ranks", format!("{error:#}")))?;
         self.note(&format!("{runs} jobs have run under a limit"));
-        let has_wrong_clocks = self.driver.plan().faults.contains(&FaultKind::ClockStep);
+        let has_wrong_clocks = self.has_wrong_clocks();
         let stored = unique.judge(has_wrong_clocks).boxed_local().await;
         let stored = stored.map_err(|error| Violation::new("unique", format!("{error:#}")))?;
         self.note(&format!("{stored} unique jobs are stored"));
@@ -280,6 +280,10 @@ impl Run {
         let grow = async || Ok(Some(client.grow_topic(EVENTS, 2).await?));
         crate::until("the events get a second partition", OUTAGE_MAX, grow).await?;
         Ok(())
+    }
+
+    fn has_wrong_clocks(&self) -> bool {
+        self.driver.plan().faults.contains(&FaultKind::ClockStep)
     }
 
     /// Without the spare machine.

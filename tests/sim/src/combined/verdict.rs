@@ -144,7 +144,7 @@ impl Run {
     async fn await_archive(&self, topic: &raw::Topic, logs: &[Range<u64>]) -> Result<Archive> {
         eventually("the archive equals the log", async || {
             let archive = self.store().sound();
-            compare_batches(topic, logs, &archive, topic.id()).await?;
+            compare_batches(topic, logs, &archive, topic.id(), self.has_wrong_clocks()).await?;
             Ok(archive)
         })
         .await
