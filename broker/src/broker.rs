@@ -299,7 +299,8 @@ impl Broker {
             );
         let connections = listener.connection_count();
         let control = AccessControl::new(cluster.watch_view(), audit)
-            .with_directory(Arc::clone(cluster.directory()));
+            .with_directory(Arc::clone(cluster.directory()))
+            .with_cluster(cluster.clone());
         let announcements = control.announcements.clone();
         let grpc = serve_grpc(
             listener,

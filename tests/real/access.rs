@@ -1,6 +1,7 @@
 //! Who may do what, on real brokers.
 
 mod offsets;
+mod start;
 
 use std::io::Write as _;
 use std::path::Path;

@@ -26,7 +26,7 @@ use super::call_metrics::CallMetrics;
 use super::login;
 use super::rights::{AccessControl, Rights};
 use super::server::MESSAGE_BYTES_MAX;
-use crate::net::ConnectionInfo;
+use crate::net::{Caller, ConnectionInfo};
 
 const SMALL: MessageLimits = MessageLimits::bytes(64 << 10);
 
@@ -419,6 +419,10 @@ fn admit(
     info: &ConnectionInfo,
     control: &Arc<AccessControl>,
 ) -> Result<Option<Rights>, Status> {
+    let is_judged = matches!(info.caller, Caller::Client { .. }) || info.login.get().is_some();
+    if is_judged && matches!(needs, Needs::Caller | Needs::Cluster(_)) {
+        control.check_knows_rules(&info.caller)?;
+    }
     let rights = Rights::of_connection(info, call, control);
     let refuse = |who: &str, needed: &str| {
         qute_metrics::broker::CALLS_DENIED.increment(1);

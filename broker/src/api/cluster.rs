@@ -254,7 +254,9 @@ impl ClusterApi {
         }
         let rights = rights.filter(|it| !it.allow_everything());
         let (describe, cluster) = (v1::Operation::Describe, Resource::Cluster);
-        let denied = rights.as_ref().filter(|it| !it.allow(describe, cluster));
+        let denied = rights
+            .as_ref()
+            .filter(|it| self.control.knows_rules() && !it.allow(describe, cluster));
         tracing::debug!(client = request.client, "client connected");
         let me = self.cluster.me();
         // S28: a client that expects another cluster compares the id.

@@ -33,6 +33,7 @@ pub(super) async fn with_token(
         let text = "tokens are accepted over encrypted connections only: use qutes://";
         return Err(Status::unauthenticated(text));
     }
+    control.check_knows_rules(&info.caller)?;
     let hash = access::hash(token);
     let user_in = |view: &ClusterView| {
         view.access
@@ -64,7 +65,7 @@ pub(super) async fn with_token(
 /// users over one connection.
 ///
 /// # Errors
-/// `UNAUTHENTICATED`.
+/// `UNAUTHENTICATED`; `UNAVAILABLE` while the broker starts.
 pub(super) fn with_bearer(
     headers: &HeaderMap,
     call: &'static str,
@@ -82,6 +83,7 @@ pub(super) fn with_bearer(
     if info.caller == Caller::Unknown || is_foreign && !is_broker {
         return Ok(());
     }
+    control.check_knows_rules(&info.caller)?;
     let (hash, table) = (access::hash(token), control.table());
     let Some(user) = table.user_of(&hash, qute_raft::wall_ms()) else {
         return Err(refuse(control, info, call, &hash));

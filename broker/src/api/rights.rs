@@ -25,6 +25,7 @@ use tonic::{Request, Status};
 use super::announcements::Announcements;
 use super::audit::{AuditEvent, AuditLog};
 use super::quotas::{QuotaExceeded, Quotas, Used};
+use crate::cluster::Cluster;
 use crate::cluster::metadata::access::{AccessTable, TokenHash};
 use crate::cluster::metadata::view::ClusterView;
 use crate::directory::Directory;
@@ -46,6 +47,8 @@ pub struct AccessControl {
     pub(crate) announcements: Announcements,
     /// Knows which topics are deleted. `None` in tests of single services.
     directory: Option<Arc<Directory>>,
+    /// Knows whether the view has the rules yet. `None` in tests of single services.
+    cluster: Option<Cluster>,
 }
 
 impl AccessControl {
@@ -58,6 +61,7 @@ impl AccessControl {
             quotas: Quotas::default(),
             announcements: Announcements::default(),
             directory: None,
+            cluster: None,
         }
     }
 
@@ -66,6 +70,34 @@ impl AccessControl {
     pub fn with_directory(mut self, directory: Arc<Directory>) -> Self {
         self.directory = Some(directory);
         self
+    }
+
+    /// Makes callers try again while the broker starts.
+    pub(crate) fn with_cluster(mut self, cluster: Cluster) -> Self {
+        self.cluster = Some(cluster);
+        self
+    }
+
+    pub(super) fn knows_rules(&self) -> bool {
+        let cluster = self.cluster.as_ref();
+        cluster.is_none_or(|it| it.readiness().knows_rules())
+    }
+
+    /// Clients take a refusal as final, so none may come from a view that lacks the rules.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE`. Only a caller with a certificate is told what the broker waits for.
+    pub(super) fn check_knows_rules(&self, caller: &Caller) -> Result<(), Status> {
+        if self.knows_rules() {
+            return Ok(());
+        }
+        let text = "this broker does not know the users and rules yet, try again";
+        Err(Status::unavailable(match &self.cluster {
+            Some(cluster) if *caller != Caller::Anonymous => {
+                format!("{text}: {}", cluster.readiness().waits().join("; "))
+            }
+            _ => text.to_owned(),
+        }))
     }
 
     fn current(&self) -> Arc<ClusterView> {

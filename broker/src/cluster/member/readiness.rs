@@ -13,24 +13,29 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use qute_log::Store;
 use qute_proto::ids::{BrokerId, PartitionId};
 use qute_proto::v1::Drain;
 use qute_raft::{GroupMembers, Peers, RaftGroups, RaftReplica, SyncState};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::health::{FAULTS_MAX, Health};
+use super::reconciler::desired::cluster_replica;
 use crate::cluster::bootstrap::ClusterBootstrap;
 use crate::cluster::config::Dependencies;
 use crate::cluster::metadata::placement::Placement;
 use crate::cluster::metadata::view::{ClusterView, RegisteredBroker};
 use crate::cluster::metadata::{Metadata, features};
 use crate::directory::Directory;
-use crate::replicas::Replicas;
+use crate::replicas::{ReplicaState, Replicas};
 
 /// The blob of the meta log that is 1 from the first start of a data directory until the broker is first ready.
 const NEWCOMER_BLOB: &str = "newcomer";
+/// So long after its start, a broker waits for a leader of `__cluster` before it goes by its stored users and rules.
+const RULES_WAIT: Duration = Duration::from_secs(5);
 
 /// Judges whether this broker is ready.
 pub struct Readiness {
@@ -45,6 +50,7 @@ pub struct Readiness {
     /// The broker has never been ready. It may have been started for any missing broker, under another name and address.
     is_newcomer: watch::Sender<bool>,
     is_stopping: AtomicBool,
+    started: Instant,
     /// Why the last round of probes was refused. A broker with an empty view has no connections that could say so.
     pub(super) probe_refusal: watch::Sender<Option<String>>,
 }
@@ -73,6 +79,7 @@ impl Readiness {
             fatal,
             is_newcomer: watch::Sender::new(is_stored || store.replicas().is_empty()),
             is_stopping: AtomicBool::new(false),
+            started: Instant::now(),
             probe_refusal: watch::Sender::new(None),
         }
     }
@@ -149,6 +156,29 @@ impl Readiness {
             }
         }
         waits
+    }
+
+    /// Whether the view has the users and rules to judge callers by. It is empty at a start, and then passes through older ones.
+    ///
+    /// A view that lists this process has all changes from before the start. That needs a quorum of `__cluster`, which partitions
+    /// and `qute doctor` can do without. So the stored view has to do if no better one is on its way.
+    #[must_use]
+    pub(crate) fn knows_rules(&self) -> bool {
+        let (view, me) = (self.metadata.view(), self.bootstrap.me());
+        view.lists_process(me)
+            || self.started.elapsed() >= RULES_WAIT
+                && view.brokers.contains_key(&BrokerId(me.broker_id))
+                && !self.is_view_catching_up()
+    }
+
+    fn is_view_catching_up(&self) -> bool {
+        if let Some(raft) = self.replicas.raft(PartitionId::CLUSTER) {
+            // An empty replica has taken the place of a failed one.
+            return raft.applied().next_index == 0 || raft.sync_state() == SyncState::CatchingUp;
+        }
+        let membership = self.bootstrap.membership().borrow().clone();
+        let state = membership.and_then(|it| self.replicas.state(cluster_replica(&it).0));
+        matches!(state, None | Some(ReplicaState::Opening))
     }
 
     /// Whether other brokers refuse this process and `__cluster` does not list it, as on a copied data
