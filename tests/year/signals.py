@@ -41,7 +41,8 @@ INCIDENTS = {
     ),
     "certificates near their end": Incident(
         ("QuteCertificateExpiring", "QuteCredentialExpiring", "doctor certificate"),
-        ("QuteTargetDown", "doctor service"),
+        # The agents restart, and the archive's first round reads the state of 300 partitions.
+        ("QuteTargetDown", "doctor service", "doctor task archive/"),
     ),
     "both agents are down": Incident(
         ("QuteTaskLate", "QuteCompactionLate", "QuteTargetDown", "doctor task"),
