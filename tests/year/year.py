@@ -14,7 +14,7 @@ from gateways import SQS_PORT
 from installation import AGEING, LONG_DEADLINE_S, Installation
 from postgres import Postgres
 from samples import WEEK_S, Recorder
-from signals import INCIDENTS
+from signals import GRACE_S, INCIDENTS
 from watch import SCRAPE_S, Watch
 
 
@@ -45,6 +45,7 @@ class Year:
         self._cluster = main.cluster
         self._watch = Watch(recorder, main, standby, database)
         self._week = 0
+        self._last_crash = 0.0
         self._scratch_topics: list[str] = []
         # Held while a broker is dead, and while a topic is created, which needs all three.
         self._all_brokers = threading.Lock()
@@ -76,6 +77,8 @@ class Year:
         self._spread(restarts, 0, 0)
         for thread in repeated:
             thread.stop()
+        # What killed programs had begun is repeated now, and not after the restore.
+        time.sleep(max(0, self._last_crash + GRACE_S - time.time()))
 
     def _spread(self, events: Sequence[Callable[[], None]], start: float, end: float) -> None:
         for number, event in enumerate(events):
@@ -103,6 +106,7 @@ class Year:
             with self._recorder.incident("programs crash"):
                 while old:
                     old.pop().kill()
+            self._last_crash = time.time()
         if writers := main.programs.pop("writers weekly", None):
             old.append(writers)
         for process in old:
