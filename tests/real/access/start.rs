@@ -57,7 +57,9 @@ fn broker_that_starts_refuses_nobody_whom_the_rules_allow() -> Result<()> {
     cluster.start_one(0)?;
     wait_for(&cluster, token, Code::Ok)?;
 
-    // Without a quorum, it goes by what it has stored.
+    // Without a quorum, it goes by what it has stored. The commit mark follows the fsync of the rules only with a later entry.
+    cluster.node(0)?.wait_ready()?;
+    cluster.create_topic("later", 1, 3)?;
     cluster.node(0)?.terminate()?;
     for place in [1, 2] {
         cluster.node(place)?.pause()?;
