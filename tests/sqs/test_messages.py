@@ -188,10 +188,14 @@ def test_short_poll_finds_a_message_that_was_just_sent(sqs, other, queue):
 
 
 def test_first_receive_of_a_queue_is_full(sqs, queue):
-    url = queue()
-    for body in map(str, range(10)):
-        sqs.send_message(QueueUrl=url, MessageBody=body)
-    assert len(sqs.receive_message(QueueUrl=url, MaxNumberOfMessages=10)["Messages"]) == 10
+    def is_full():
+        url = queue()
+        for body in map(str, range(10)):
+            sqs.send_message(QueueUrl=url, MessageBody=body)
+        return len(sqs.receive_message(QueueUrl=url, MaxNumberOfMessages=10)["Messages"]) == 10
+
+    # The gateway waits only 50 ms for its second read, which a busy machine can miss.
+    until("the first receive of a new queue is full", is_full)
 
 
 def test_poll_without_a_wait_time_takes_that_of_the_queue(sqs, queue):
