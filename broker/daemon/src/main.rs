@@ -7,6 +7,7 @@ mod manual;
 mod readers;
 mod recover;
 mod restore;
+mod runtime;
 mod systemd;
 mod truncate;
 
@@ -189,7 +190,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    let runtime = match runtime() {
+    let runtime = match runtime::build() {
         Ok(runtime) => runtime,
         Err(error) => {
             log.last_words(format_args!("cannot start the runtime: {error}"));
@@ -197,31 +198,8 @@ fn main() -> ExitCode {
         }
     };
     let code = runtime.block_on(run(config, log));
-    shut_down(runtime);
+    runtime::shut_down(runtime);
     code
-}
-
-/// Whatever still blocks (a read of a slow disk) must not keep a stopped broker alive. That can be the destructor of a task, which
-/// the scheduler for one thread runs on the thread that shuts it down.
-fn shut_down(runtime: tokio::runtime::Runtime) {
-    let (sender, ended) = std::sync::mpsc::channel::<()>();
-    // Without a thread, the runtime is dropped here.
-    let _ = std::thread::Builder::new().spawn(move || drop((runtime, sender)));
-    let _ = ended.recv_timeout(std::time::Duration::from_secs(1));
-}
-
-/// Leaves one core to the flusher and the kernel, unless `TOKIO_WORKER_THREADS` is set. With as many workers as cores, each record
-/// wakes workers that find nothing to do, and they displace the flusher. A single worker has the scheduler for one thread, which
-/// costs less.
-fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
-        match std::thread::available_parallelism().map_or(1, usize::from) {
-            ..=2 => builder = tokio::runtime::Builder::new_current_thread(),
-            cores => _ = builder.worker_threads(cores - 1),
-        }
-    }
-    builder.enable_all().build()
 }
 
 /// How long a broker may take to stop in order.
