@@ -32,7 +32,8 @@ lag.every = "5s"
 ARCHIVE = """
 [archive.default]
 to = "{url}"
-every = "15s"
+# On cores that everything shares, a round of 300 partitions can take over 15 s.
+every = "30s"
 with_access = true
 """
 MIRROR = """

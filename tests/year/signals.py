@@ -36,7 +36,7 @@ INCIDENTS = {
     "a broker restarts": Incident(allowed=BROKER_AWAY),
     "a disk is replaced": Incident(
         ("QuteBrokerDead", "QutePartitionsUnderReplicated", "doctor broker"),
-        # While 300 replicas are filled on two shared cores, a round of the archive can exceed its 15 s. No alert may fire.
+        # While 300 replicas are filled on two shared cores, a round of the archive can exceed its 30 s. No alert may fire.
         (*BROKER_AWAY, "QuteBrokerNotReady", "doctor task archive/"),
     ),
     "certificates near their end": Incident(
