@@ -19,7 +19,7 @@ MIRROR_GROUP = "qute-mirror-standby"
 # For filling a new disk, and for the commands that read the archive of a whole year.
 LONG_DEADLINE_S = 1200
 
-# The cache and the segments of `__groups` reach their limits in the first weeks, as they would in a real year.
+# The cache and the busy logs of `__groups` reach their limits in the first weeks, as they would in a real year.
 BROKER_SETTINGS = (
     "QUTE_TAIL_CACHE_BYTES=4MiB",
     "QUTE_SEGMENT_BYTES=1MiB",

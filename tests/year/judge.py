@@ -31,7 +31,9 @@ def growth(samples: Samples) -> Iterator[str]:
         if not samples.panels[name]:
             yield f"{panel.title}: nothing was measured"
         for label, series in samples.panels[name].items():
-            if panel.allowance is not None and (levels := floors(series, weeks * 3 / 4, weeks)):
+            if panel.allowance is None or label in panel.exempt:
+                continue
+            if levels := floors(series, weeks * 3 / 4, weeks):
                 first, middle, last = levels
                 if first < middle < last and last - first > max(panel.allowance, panel.share * first):
                     yield f"{panel.title}: {label} grows in the last quarter: {first:.1f}, {middle:.1f}, {last:.1f}"

@@ -12,6 +12,8 @@ class Panel:
     # For Prometheus. The labels of a result name its series.
     query: str = ""
     is_logarithmic: bool = False
+    # Series that may rise all the same.
+    exempt: tuple[str, ...] = ()
 
 
 def of_kinds(**queries: str) -> str:
@@ -25,14 +27,16 @@ PANELS = {
     "handles": Panel("file handles", 4),
     "threads": Panel("threads", 4),
     "cpu": Panel("CPU, % of a core", 2, 0.3),
-    "disk": Panel("disk use, MB", 2, 0.05),
+    "disk": Panel("other disk use, MB", 2, 0.05),
     # It fills and drops files of 32 MiB, in a cycle that can be longer than a quarter.
     "journal": Panel("journal, MB", 70),
     "files": Panel("files", 20, 0.05),
+    # Each log fills up to the same limit, which takes a quiet one years. If the largest stays there, their sum is bounded.
     "group logs": Panel(
         "logs of __groups in a broker, MB",
-        2,
+        1,
         query=of_kinds(all=f"max(sum by (instance) ({GROUP_LOGS})) / 1e6", largest=f"max({GROUP_LOGS}) / 1e6"),
+        exempt=("all",),
     ),
     "group state": Panel("state of __groups, kB", 8, 0.1, of_kinds(state="sum(qute_group_state_bytes) / 1e3")),
     "groups": Panel(

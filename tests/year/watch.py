@@ -12,7 +12,7 @@ from urllib.parse import urlencode
 from cluster import HTTP_PORT, ROOT, Process, until
 from comparison.machine import cpu_s
 from installation import AGENT_PORT, KAFKA_HTTP_PORT, SQS_HTTP_PORT, Installation, get
-from panels import PANELS
+from panels import GROUP_LOGS, PANELS
 from postgres import Postgres
 from samples import Recorder
 
@@ -88,6 +88,11 @@ class Watch:
     def _ask(self, path: str) -> Any:
         return json.loads(get(f"http://{self._address}/api/v1/{path}"))["data"]
 
+    def _query(self, query: str) -> dict[str, float]:
+        """The values by their labels."""
+        results = self._ask(f"query?{urlencode({'query': query})}")["result"]
+        return {" ".join(it["metric"].values()): float(it["value"][1]) for it in results}
+
     def sample_alerts(self) -> None:
         firing = [it for it in self._ask("alerts")["alerts"] if it["state"] == "firing"]
         self.alerts = {
@@ -103,27 +108,28 @@ class Watch:
     def sample_state(self) -> None:
         for name, panel in PANELS.items():
             if panel.query:
-                results = self._ask(f"query?{urlencode({'query': panel.query})}")["result"]
-                self._recorder.measure(name, {" ".join(it["metric"].values()): float(it["value"][1]) for it in results})
+                self._recorder.measure(name, self._query(panel.query))
+        group_logs = self._query(f"sum by (instance) ({GROUP_LOGS})")
         for number in range(3):
             directory = self._main.directory / f"b{number}"
-            self._sample_disk(f"broker {number}", directory)
+            # A broker that is down has no metrics.
+            if size := group_logs.get(f"{self._main.cluster.hosts[number]}:{HTTP_PORT}"):
+                self._sample_disk(f"broker {number}", directory, size)
             journal = sum(file_sizes(directory / "journal").values())
             self._recorder.measure("journal", {f"broker {number}": journal / 1e6})
         self._sample_disk("standby", self._standby.directory / "b0")
-        overdue = self._ask(f"query?{urlencode({'query': OVERDUE})}")["result"]
-        self._recorder.measure("overdue", {it["metric"]["topic"]: float(it["value"][1]) for it in overdue})
+        self._recorder.measure("overdue", self._query(OVERDUE))
         tables = "qute_handled", "qute_outbox", "qute_outbox_refused"
         (counts,) = self._database.sql("SELECT " + ", ".join(f"(SELECT count(*) FROM {it})" for it in tables))
         self._recorder.measure("rows", dict(zip(tables, map(float, counts.split("|")), strict=True)))
 
-    def _sample_disk(self, name: str, directory: Path) -> None:
-        """The checkpoints of `events` grow with the producers, which are all that they hold, so they count there."""
+    def _sample_disk(self, name: str, directory: Path, group_logs: float = 0) -> None:
+        """Leaves out what has a panel of its own. The checkpoints of `events` hold only producers, and count there."""
         sizes = file_sizes(directory)
         checkpoints = sum(
             size for path, size in sizes.items() if self._events_id in path and path.endswith((".ckpt", ".copy"))
         )
-        self._recorder.measure("disk", {name: (sum(sizes.values()) - checkpoints) / 1e6})
+        self._recorder.measure("disk", {name: (sum(sizes.values()) - checkpoints - group_logs) / 1e6})
         self._recorder.measure("files", {name: len(sizes)})
         if name == "broker 0":
             self._recorder.measure("producers", {"checkpoints of events": checkpoints / 1e3})
