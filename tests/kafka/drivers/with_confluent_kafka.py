@@ -1,5 +1,6 @@
 """The verbs of job.py with confluent-kafka."""
 
+import signal
 import sys
 from contextlib import closing
 
@@ -9,6 +10,8 @@ from confluent_kafka.admin import AdminClient, NewTopic
 import job
 from job import GROUP, OPTIONS, TOPIC
 
+# Then the program ends, and its test starts it again.
+OFFSETS_LIMIT_S = 30
 SETTINGS = {"bootstrap.servers": job.BOOTSTRAP}
 for option, setting in [
     ("codec", "compression.type"),
@@ -103,7 +106,10 @@ def copy() -> None:
                 producer.produce(OPTIONS["to"], it.value().lower(), it.key(), on_delivery=delivered)
             producer.flush()
             offsets = {it.partition(): TopicPartition(TOPIC, it.partition(), it.offset() + 1) for it in records}
+            # librdkafka can wait for ever, whatever its timeout, for a cached coordinator that it has dropped.
+            signal.alarm(OFFSETS_LIMIT_S)
             producer.send_offsets_to_transaction(list(offsets.values()), member)
+            signal.alarm(0)
             job.hold()
             producer.commit_transaction()
 
