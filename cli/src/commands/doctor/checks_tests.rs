@@ -2,6 +2,8 @@
 
 #[path = "loss_tests.rs"]
 mod loss;
+#[path = "settling_tests.rs"]
+mod settling;
 #[path = "upkeep_tests.rs"]
 mod upkeep;
 

@@ -18,6 +18,7 @@
 //! | `tables` | of these, compacted topics |
 //! | `restores` | of these, unfinished restores |
 //! | `transactions` | of these, open transactions, aborted ranges, and readers that cannot pass them |
+//! | `settling` | a second look at trouble that may pass by itself |
 //! | `report` | the result of a check, and how it is printed |
 //!
 //! It only reads. Exit 0 if nothing fails; warnings and notes are allowed and said.
@@ -37,6 +38,7 @@ mod reach;
 mod report;
 mod restores;
 mod services;
+mod settling;
 mod tables;
 mod tasks;
 mod transactions;
@@ -64,8 +66,9 @@ use report::Diagnosis;
 pub async fn run(global: &Global) -> Result<Exit, CommandError> {
     let target = Target::resolve(global)?;
     let client = Client::lazy(config_for(&target, global)?).map_err(|error| failure(&error))?;
-    let diagnosed = diagnose(&client, &target, global.timeout.unwrap_or(ROUND_TIMEOUT));
-    let (diagnosis, ..) = waiting("looking at the cluster", diagnosed).await;
+    let limit = global.timeout.unwrap_or(ROUND_TIMEOUT);
+    let look = || async { Box::pin(diagnose(&client, &target, limit)).await.0 };
+    let diagnosis = waiting("looking at the cluster", settling::settled(look)).await;
     diagnosis.print(global.output)?;
     say(format_args!(
         "{}{}",
