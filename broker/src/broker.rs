@@ -43,6 +43,7 @@ use crate::net::{self, Protocol, Tls, TlsFiles};
 use crate::records::replica::Replica;
 use crate::replicas::Replicas;
 use crate::retention;
+use crate::tasks::Tasks;
 use qute_log::fs::{Fs, RealFs};
 use qute_log::{Store, StoreConfig};
 use qute_raft::{Identity, Peers, RaftGroups};
@@ -133,7 +134,7 @@ pub struct Broker {
     http: Option<ListenerTask>,
     tls: Option<Tls>,
     status: Arc<BrokerStatus>,
-    upkeep: JoinHandle<()>,
+    upkeep: Tasks,
     replica_log: JoinHandle<()>,
 }
 
@@ -350,7 +351,8 @@ impl Broker {
         let certificates = tls.clone().map(Tls::watch);
         let replica_log = replica_log::run(cluster.clone(), replicas.clone());
         let restore = finish_restore(groups.clone(), cluster.clone());
-        let upkeep = async move {
+        let upkeep = Tasks::default();
+        upkeep.spawn(async move {
             tokio::join!(
                 readiness,
                 restore,
@@ -358,12 +360,12 @@ impl Broker {
                 transactions,
                 OptionFuture::from(certificates)
             );
-        };
+        });
         Ok(Self {
             advertise: sockets.advertise,
             advertise_peers: sockets.advertise_peers,
             http_address: sockets.http_address,
-            upkeep: qute_env::task::spawn(upkeep),
+            upkeep,
             replica_log: qute_env::task::spawn(replica_log),
             store,
             peers,
@@ -465,10 +467,12 @@ impl Broker {
         let mut cluster = self.cluster.watch_fatal();
         let mut groups = self.groups_api.coordinators().watch_fatal();
         let mut storage = self.store.watch_fatal();
+        let mut upkeep = self.upkeep.watch_fatal();
         tokio::select! {
             reason = some(&mut cluster) => reason,
             reason = some(&mut groups) => reason,
             reason = some(&mut storage) => reason,
+            reason = some(&mut upkeep) => reason,
         }
     }
 
@@ -480,7 +484,7 @@ impl Broker {
     async fn stop_in_order(self) {
         tracing::info!("stopping");
         self.cluster.readiness().begin_stop();
-        self.upkeep.abort();
+        self.upkeep.cancel();
         let partitions = self.replicas.transfer_leadership(TRANSFER_WAIT_MAX).await;
         tracing::info!(partitions, "leadership has been transferred");
         self.watches.cancel();
@@ -517,7 +521,7 @@ impl Broker {
 
     async fn stop_abruptly(self) {
         tracing::warn!("stopping abruptly");
-        self.upkeep.abort();
+        self.upkeep.cancel();
         self.replica_log.abort();
         // First of all, so that nobody learns of anything that happens below.
         self.severed.cancel();

@@ -6,6 +6,7 @@
 //! | layer | holds |
 //! | --- | --- |
 //! | `clock` | the clocks of the operating system, and one for tests |
+//! | `tasks` | sets of tasks that end together, and whose panic stops the broker |
 //! | `net` | accepted connections: their number and their memory |
 //! | `directory` | where brokers are, whether they live, who leads each partition, which topics exist |
 //! | `replicas` | which replicas are open here, and the lifecycle of each one |
@@ -37,6 +38,7 @@ mod open_transactions;
 mod records;
 mod replicas;
 mod retention;
+mod tasks;
 #[cfg(test)]
 mod wait;
 

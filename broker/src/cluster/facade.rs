@@ -21,9 +21,9 @@ use super::member::readiness::Readiness;
 use super::metadata::proposer::Proposer;
 use super::metadata::view::ClusterView;
 use super::metadata::{Metadata, features};
-use super::tasks::Tasks;
 use crate::directory::Directory;
 use crate::replicas::Replicas;
+use crate::tasks::Tasks;
 
 /// Tasks that do not end are left behind after this.
 const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(3);

@@ -11,7 +11,7 @@
 //!
 //! | module | holds |
 //! | --- | --- |
-//! | `calls`, `tasks` | unary calls to other brokers; the set of tasks that end together |
+//! | `calls` | unary calls to other brokers |
 //! | [`metadata`] | the state machine, its views, and the way of commands to the controller |
 //! | `config` | what the broker passes at the start |
 //! | `reconfiguration` | the steps that change the members of a Raft group |
@@ -31,7 +31,6 @@ pub mod metadata;
 mod reconfiguration;
 pub mod recovery;
 pub mod restore;
-mod tasks;
 
 pub use calls::Calls;
 pub use config::{ClusterConfig, Dependencies};

@@ -1,4 +1,4 @@
-//! Addresses for clients and for brokers, and the abrupt stop.
+//! Addresses for clients and for brokers, the abrupt stop, and fatal errors.
 
 use qute_proto::v1::{MetadataRequest, WatchMetadataRequest};
 use tokio_stream::StreamExt as _;
@@ -72,5 +72,16 @@ async fn aborted_broker_is_cut_off_at_once_and_comes_back_on_its_directory() {
     cluster.restart(leader).await;
     cluster.ready().await;
     assert_eq!(cluster.broker(leader).broker_id(), identity);
+    cluster.shutdown().await;
+}
+
+/// tokio panics there if the system refuses a thread. Retention would end with that task.
+#[tokio::test(flavor = "multi_thread")]
+async fn panic_in_the_upkeep_is_fatal() {
+    let cluster = TestCluster::of_size(1, |_, _| {}).await;
+    let broker = cluster.broker(0);
+    broker.upkeep.spawn(async { panic!("no thread") });
+    let reason = tokio::time::timeout(LONG, broker.fatal()).await.unwrap();
+    assert!(reason.contains("no thread"), "{reason}");
     cluster.shutdown().await;
 }

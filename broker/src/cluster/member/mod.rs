@@ -52,9 +52,9 @@ use super::bootstrap::ClusterBootstrap;
 use super::calls::Calls;
 use super::config::{ClusterConfig, Dependencies};
 use super::metadata::Metadata;
-use super::tasks::Tasks;
 use crate::directory::Directory;
 use crate::replicas::Replicas;
+use crate::tasks::Tasks;
 
 /// The parts of a member that answer calls.
 pub struct Member {

@@ -18,9 +18,9 @@ use crate::cluster::bootstrap::ClusterBootstrap;
 use crate::cluster::bootstrap::record::ClusterMembership;
 use crate::cluster::config::Dependencies;
 use crate::cluster::metadata::Metadata;
-use crate::cluster::tasks::Tasks;
 use crate::directory::{Directory, leader_hints};
 use crate::replicas::{ReplicaState, Replicas};
+use crate::tasks::Tasks;
 
 /// Used up by [`run`](Self::run).
 pub(super) struct Startup {

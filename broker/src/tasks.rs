@@ -1,4 +1,4 @@
-//! The tasks of all parts of the cluster. They end together, and a panic in one of them stops the broker.
+//! A set of tasks that end together. A panic in one of them stops the broker.
 
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -23,7 +23,7 @@ impl Tasks {
             if let Err(error) = task.await
                 && error.is_panic()
             {
-                fatal.send_replace(Some(format!("a task of `cluster` has panicked: {error}")));
+                fatal.send_replace(Some(format!("a task has panicked: {error}")));
             }
         });
     }
