@@ -147,6 +147,24 @@ mod tests {
     }
 
     #[test]
+    fn offset_that_is_used_again_does_not_bound_an_earlier_log_start() {
+        use crate::history::{Outcome, SendResult};
+        for setting in ["retention_bytes", "retention_ms"] {
+            let limited = run().set(setting, 1000, Outcome::Done).wait(30);
+            let write_after_recovery = |surviving: u32, start| {
+                let sought = limited.clone().seek("r", Position::Start, start);
+                let sent = sought.recover(surviving).send();
+                sent.resolve(SendResult::Written {
+                    partition: 0,
+                    offset: Some(surviving.into()),
+                })
+            };
+            write_after_recovery(1, 4).passes(check);
+            write_after_recovery(4, 5).fails(check, "offset 5");
+        }
+    }
+
+    #[test]
     fn s38_reader_goes_back_once_and_skips_no_offset_that_is_used_again() {
         let recovered = || run().receive("r", &[0, 1, 2, 3]).recover(1);
         recovered().receive("r", &[1, 2, 3]).passes(check);

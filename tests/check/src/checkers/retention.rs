@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use qute_client::TopicPartition;
 
-use super::facts::{Facts, NEVER};
+use super::facts::{Facts, NEVER, Write};
 use crate::history::{Change, SendResult};
 
 const DEFAULT_RETENTION_MS: u64 = 7 * 24 * 3_600_000;
@@ -48,9 +48,9 @@ pub(super) fn allowed_start(facts: &Facts<'_>, place: &TopicPartition, at: Durat
             sent < until && until - sent + skew + aged >= Duration::from_millis(limit_ms)
         };
         if is_old(facts.created(place)) {
-            let young = facts
-                .log(place, u64::MAX)
-                .find(|(_, write)| !is_old(write.began));
+            let young = facts.log(place, u64::MAX).find(|(offset, write)| {
+                !is_old(write.began) && !may_reuse(facts, place, write, *offset, until)
+            });
             start = start.max(young.map_or(u64::MAX, |(offset, _)| offset));
         }
     }
@@ -135,6 +135,7 @@ fn start_by_size(facts: &Facts<'_>, place: &TopicPartition, limit: u64, until: D
             Some((_, SendResult::Written { partition, offset })) => (Some(partition), offset),
             _ => (write.sent.partition, None),
         };
+        let offset = offset.filter(|it| !may_reuse(facts, place, write, *it, until));
         match (offset, write.began < until) {
             _ if partition.is_some_and(|it| it != place.partition) => {}
             (Some(offset), true) => located.push((offset, size)),
@@ -152,4 +153,17 @@ fn start_by_size(facts: &Facts<'_>, place: &TopicPartition, limit: u64, until: D
         (start, bytes) = (offset, bytes + size);
     }
     start
+}
+
+/// Whether a forced recovery after `until` may have freed the offset for this write. It then says nothing about the earlier log.
+fn may_reuse(
+    facts: &Facts<'_>,
+    place: &TopicPartition,
+    write: &Write<'_>,
+    offset: u64,
+    until: Duration,
+) -> bool {
+    let answered = write.result.as_ref().map_or(NEVER, |it| it.0);
+    let is_between = |recovery| (until..answered).contains(recovery);
+    facts.recoveries.iter().any(is_between) && facts.losses.contains(place, offset)
 }
