@@ -55,6 +55,15 @@ pub(super) fn turns<'a>(facts: &Facts<'a>) -> Vec<Turn<'a>> {
     turns
 }
 
+/// The attempts before this one that no failure of the `earlier` turns explains.
+fn crashes_before(job: &Job, earlier: &[Turn<'_>]) -> u32 {
+    let failed = earlier
+        .iter()
+        .map(|it| matches!(it.end, Some(JobEnd::Failed(_) | JobEnd::Split)));
+    job.attempt
+        .saturating_sub(1 + failed.map(u32::from).sum::<u32>())
+}
+
 struct Loans<'a> {
     facts: &'a Facts<'a>,
     offsets: Offsets<'a>,
@@ -129,12 +138,7 @@ impl<'a> Loans<'a> {
             .earlier
             .get(&(&job.place, job.offset))
             .map_or(&[][..], Vec::as_slice);
-        let failed = earlier
-            .iter()
-            .map(|it| matches!(it.end, Some(JobEnd::Failed(_) | JobEnd::Split)));
-        let crashes = job
-            .attempt
-            .saturating_sub(1 + failed.map(u32::from).sum::<u32>());
+        let crashes = crashes_before(job, earlier);
         let is_recovered = facts
             .recoveries
             .iter()
@@ -201,10 +205,15 @@ impl<'a> Loans<'a> {
             return None;
         }
         let may_have_left = facts.stopped(holder) < at;
+        // A suspect that its worker has to stop goes back without an attempt, which would clear its crashes.
+        let is_stopped_suspect = crashes_before(last.job, before) > 0
+            && (last.end.is_none() || !sessions.runs.contains(holder))
+            && (sessions.lapses(holder, [last.lent, last.ended.min(at)])).any(|it| !it.is_exit);
+        let is_counted = !may_have_left && !is_stopped_suspect && end != Some(JobEnd::GivenUp);
         // A worker that returns gives back a job whose dead letter it has not begun. One that is not due again forgets its attempts.
         let least = match turn.job.record.and_then(|it| it.delay()) {
             Some(_) if !facts.clock_steps(between).is_zero() => 1,
-            _ => last.job.attempt + u32::from(!may_have_left && end != Some(JobEnd::GivenUp)),
+            _ => last.job.attempt + u32::from(is_counted),
         };
         let most = last.job.attempt
             + u32::from(matches!(end, Some(JobEnd::Failed(_))))
@@ -341,6 +350,16 @@ mod tests {
                 run.event(event(A.into()))
             });
         left.begin(B, 0, 1).fails(check, "has finished it");
+    }
+
+    #[test]
+    fn only_a_suspect_that_its_worker_stops_counts_no_attempt() {
+        let suspect = || run().lapse(A).begin(B, 0, 2);
+        suspect().lapse(B).begin(B, 0, 2).passes(check);
+        let killed = suspect().event(Event::Exited(B.into()));
+        killed.begin(A, 0, 2).fails(check, "one of 3..=");
+        let retry = run().end(JobEnd::Failed(Duration::ZERO)).begin(B, 0, 2);
+        retry.lapse(B).begin(B, 0, 2).fails(check, "one of 3..=");
     }
 
     #[test]

@@ -19,7 +19,7 @@ pub(super) struct Lapse<'a> {
     seen: Duration,
     /// The coordinator has lent nothing to that session after this time.
     gone: Duration,
-    is_exit: bool,
+    pub is_exit: bool,
     /// It was no confirmed leave.
     pub is_crash: bool,
 }
