@@ -80,7 +80,7 @@ test("jump goes to an offset or a time, and says what is wrong with others", asy
   await jump("soon");
   await expect(page.getByRole("alert")).toContainText("write start, end");
   await open(page, address, "topics/flights/records/2/9999999");
-  await expect(page.getByRole("alert")).toContainText("is not written yet");
+  await expect(page.getByRole("alert")).toContainText("is not written or committed yet");
 
   await cluster.run("topic create times --partitions 2");
   await cluster.run("produce times -p 0", "early\n");
