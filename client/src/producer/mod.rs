@@ -299,8 +299,16 @@ mod tests {
         queue.push(&mut record, &incarnation(1), None).unwrap()
     }
 
-    #[tokio::test]
-    async fn enqueue_does_not_wait_for_compression() {
+    #[test]
+    fn enqueue_does_not_wait_for_compression() {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_all().max_blocking_threads(1).build();
+        runtime
+            .unwrap()
+            .block_on(compress_on_the_only_blocking_thread());
+    }
+
+    async fn compress_on_the_only_blocking_thread() {
         const BYTES: usize = 900 * 1024;
         let client = Client::lazy(ClientConfig::new("127.0.0.1:1").unwrap()).unwrap();
         let config = ProducerConfig::default().compression(Codec::Lz4);
@@ -315,13 +323,16 @@ mod tests {
         // Another client's permits do not matter: after a fork, nothing would return them.
         let other = Client::lazy(client.config().clone()).unwrap();
         other.shared.compressors.forget_permits(usize::MAX);
-        // It happens on another thread, and this one goes on meanwhile.
+        // It happens on another thread, which is kept busy so that it cannot finish before the poll does.
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        qute_env::task::spawn_blocking(move || released.recv());
         let mut compressing = Box::pin(writer::compress(
             client.shared,
             Arc::clone(body),
             Codec::Lz4,
         ));
         assert!(futures::poll!(&mut compressing).is_pending());
+        drop(release);
         assert!(compressing.await.unwrap().size_bytes() < BYTES / 100);
     }
 
