@@ -36,7 +36,7 @@ const RAFT: Layers = &[
 ];
 
 const CLUSTER: Layers = &[
-    &["calls", "tasks"],
+    &["calls"],
     &["metadata"],
     &["bootstrap", "config", "reconfiguration", "recovery"],
     &["restore"],
@@ -45,7 +45,7 @@ const CLUSTER: Layers = &[
 ];
 
 const BROKER: Layers = &[
-    &["clock", "net", "wait"],
+    &["clock", "net", "tasks", "wait"],
     &["directory"],
     &["replicas"],
     &["gossip", "records"],
