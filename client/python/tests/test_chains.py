@@ -18,7 +18,7 @@ from test_transactions import committed
 from test_worker import PROGRAM, Worker
 
 from apis import Awaited, stored
-from cluster import DEADLINE_S, ROOT, until
+from cluster import DEADLINE_S, IS_FULL, ROOT, until
 from qute_client import App, Client, GiveUp, JobFailed, Timeout, current_job
 
 MANUAL = (ROOT / "docs/PYTHON-JOBS.md").read_text().split("\n## Atomic tasks and chains\n")[1].split("\n## ")[0]
@@ -288,7 +288,8 @@ def test_a_process_that_dies_in_a_task_leaves_no_successor(tasks, start, client,
 
 @modes
 def test_each_job_has_its_successors_once_while_workers_are_killed(tasks, start, client, name, mode):
-    depth, length, labels, events = 6, 12, "uvwxyz", tasks["EVENTS"]
+    depth, length, between_kills = (6, 12, 20) if IS_FULL else (5, 8, 10)
+    labels, events = "uvwxyz", tasks["EVENTS"]
     expected = ["r" + "".join(it) for size in range(depth + 1) for it in itertools.product("ab", repeat=size)]
     expected += [f"{label}:{number}" for label in labels for number in range(length)]
     tasks["split"].enqueue("r", depth)
@@ -299,10 +300,13 @@ def test_each_job_has_its_successors_once_while_workers_are_killed(tasks, start,
     with client.consumer(events, read_uncommitted=True) as reader:
         for _ in range(4):
             worker = start("app", flags)
-            for _ in range(20):
+            for _ in range(between_kills):
                 assert reader.poll(DEADLINE_S)
             worker.kill()
-    start("app", flags)
+        start("app", flags)
+        # The chains end last, so the deadline is for each job and not for all of them.
+        for _ in range(len(expected) - 4 * between_kills):
+            assert reader.poll(DEADLINE_S)
     assert [it.result(DEADLINE_S) for it in chains] == [length] * len(labels)
     assert sorted(committed(client, events, len(expected))) == sorted(expected)
     assert len(committed(client, name, len(expected))) == len(expected)
