@@ -13,3 +13,7 @@ for module, name in [
     (socket, "MSG_NOSIGNAL"),
 ]:
     delattr(module, name)
+
+# Since Python 3.13, `os` defines it with `sched_getaffinity` if that exists, and otherwise like this.
+if hasattr(os, "process_cpu_count"):
+    os.process_cpu_count = os.cpu_count
